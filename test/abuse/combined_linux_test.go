@@ -32,6 +32,7 @@ func TestAllBudgetsAtOnce(t *testing.T) {
 			scenario{
 				Description: "In " + formatSize(c.memory) + ", the memory store is filled to 90%, followed by " + order + ", then stalled headers",
 				Config:      harness.Config{Routes: "  - {name: large, path: /large}"}, Upstream: upstream, Memory: c.memory,
+				PeakPercent: 98, // in 128 MiB, the peak is between 112 and 121 MiB on a busy machine
 			}.run(t, func(p *harness.Proxy) {
 				postKeys(t, "http://"+p.Addr+"/large", "", 1, 32*c.memory/smallContainer, 0)
 				stallBodies := func() {

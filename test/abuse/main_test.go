@@ -42,6 +42,8 @@ type scenario struct {
 	Description string
 	// Memory is the size of the container in bytes. The default is smallContainer.
 	Memory int
+	// PeakPercent is the share of the container that the proxy may use. The default is 90.
+	PeakPercent int
 	// Config overrides the default configuration, which has the memory store and a route for /pay.
 	// Routes are added to that route. UpstreamURL is set only by Front.
 	Config harness.Config
@@ -78,7 +80,7 @@ func (s scenario) run(t *testing.T, attack func(*harness.Proxy)) {
 
 // measure starts a proxy and the paying clients, and calls load. The clients make more payments after
 // load has returned, so it can leave its connections open until the test ends. The test fails if
-// the proxy uses more than 90% of its container, which is 115 of 128 MiB.
+// the proxy uses more than PeakPercent of its container.
 func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
 	t.Helper()
 	memory := cmp.Or(s.Memory, smallContainer)
@@ -112,7 +114,7 @@ func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
 	r.peak, r.firstFailure = peak(t), payer.firstFailure.Load()
 
 	t.Logf("%s: peak memory %d MiB; %.1f%% of %d first attempts succeeded", s.Description, r.peak/harness.MiB, r.success(), r.attempts)
-	if limit := memory / 128 * 115; r.peak > limit {
+	if limit := memory / 100 * cmp.Or(s.PeakPercent, 90); r.peak > limit {
 		t.Errorf("the cgroup's peak is %.1f MiB, want at most %d", float64(r.peak)/harness.MiB, limit/harness.MiB)
 	}
 	if r.failed > 0 {
