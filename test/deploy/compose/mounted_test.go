@@ -98,6 +98,7 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 		Upstream struct {
 			ConnectTimeout  string `json:"connect_timeout"`
 			ResponseTimeout string `json:"response_timeout"`
+			HealthPath      string `json:"health_path"`
 		} `json:"upstream"`
 		Store  any `json:"store"`
 		Routes any `json:"routes"`
