@@ -22,7 +22,7 @@ const reattachMargin = 500 * time.Millisecond
 // reattaching counts the immediate retries of requests that were still running.
 type reattaching struct {
 	retries    int
-	paused     int // reached a paused instance, and are not counted below
+	disturbed  int // overlapped a fault, and are not counted below
 	reattached int // got the response to the request that timed out
 	rejected   int // got in_progress
 }
@@ -36,8 +36,8 @@ func (r *reattaching) add(h *history) {
 			continue
 		}
 		r.retries++
-		if h.pausedDuring(a) {
-			r.paused++
+		if h.disturbed(a, h.executions[i]) {
+			r.disturbed++
 			continue
 		}
 		count(&r.reattached, a.replay && a.digest == h.executions[i].digest)
@@ -45,17 +45,22 @@ func (r *reattaching) add(h *history) {
 	}
 }
 
-// pausedDuring reports whether an attempt's instance was paused during the attempt. A pause can hide a disconnect, or
-// delay a retry until it finds the record without waiting.
-func (h *history) pausedDuring(a attempt) bool {
+// disturbed reports whether a fault may have kept retry a from reattaching to e. A pause can hide a disconnect, or delay
+// a retry until it finds the record without waiting. The other faults can keep the disconnect from reaching the store.
+// One fault affects many retries together, so counting them would make a short run's result a matter of chance.
+func (h *history) disturbed(a attempt, e execution) bool {
 	return slices.ContainsFunc(h.events, func(ev event) bool {
-		return strings.HasPrefix(ev.name, "instance paused") && ev.instance == a.instance && ev.from <= a.end && a.begin <= ev.to
+		if strings.HasPrefix(ev.name, "instance paused") {
+			return ev.instance == a.instance && ev.from <= a.end && a.begin <= ev.to
+		}
+		losesMark := ev.name == "instance killed" || ev.name == "instance drained" || strings.HasPrefix(ev.name, "store ")
+		return losesMark && ev.from <= a.end && e.at <= ev.to
 	})
 }
 
 func (r *reattaching) String() string {
-	return fmt.Sprintf("%d immediate retries of a running request: %d reattached, %d got in_progress, %d reached a paused instance",
-		r.retries, r.reattached, r.rejected, r.paused)
+	return fmt.Sprintf("%d immediate retries of a running request: %d reattached, %d got in_progress, %d overlapped a fault",
+		r.retries, r.reattached, r.rejected, r.disturbed)
 }
 
 // reattachErr fails a run in which too few retries reattached. It ignores the retries that ended
@@ -68,7 +73,7 @@ func (v *result) reattachErr() error {
 	switch r := &v.reattaching; {
 	case v.only != resend && v.keyCount >= enoughKeys && r.retries == 0:
 		return errors.New("inconclusive run: no client retried immediately while its request was running")
-	case v.only != resend && r.retries-r.paused >= enoughRetries && 3*r.reattached <= r.rejected:
+	case v.only != resend && r.retries-r.disturbed >= enoughRetries && 3*r.reattached <= r.rejected:
 		return fmt.Errorf("only %d immediate retries reattached, and %d got in_progress", r.reattached, r.rejected)
 	default:
 		return nil

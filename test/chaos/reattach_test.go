@@ -16,7 +16,7 @@ func TestReattachedRetriesAreCounted(t *testing.T) {
 		"rejected":           {attempt{replaces: 1, code: "in_progress"}, reattaching{retries: 1, rejected: 1}},
 		"another response":   {attempt{replaces: 1, replay: true, digest: 2}, reattaching{retries: 1}},
 		"after the response": {attempt{replaces: 1, replay: true, digest: 1, begin: int64(time.Second)}, reattaching{}},
-		"paused instance":    {attempt{replaces: 1, replay: true, digest: 1, instance: 1}, reattaching{retries: 1, paused: 1}},
+		"paused instance":    {attempt{replaces: 1, replay: true, digest: 1, instance: 1}, reattaching{retries: 1, disturbed: 1}},
 		"after a backoff":    {attempt{replay: true, digest: 1}, reattaching{}},
 	} {
 		var got reattaching
@@ -40,8 +40,8 @@ func TestRunNeedsReattachedRetries(t *testing.T) {
 		"no retries":      {result{keyCount: 1000}, false},
 		"half reattached": {result{keyCount: 1000, reattaching: reattaching{retries: 100, reattached: 10, rejected: 10}}, true},
 		"few reattached":  {result{keyCount: 1000, reattaching: reattaching{retries: 100, reattached: 10, rejected: 80}}, false},
-		"none reattached": {result{keyCount: 1000, reattaching: reattaching{retries: 100, paused: 50}}, false},
-		"mostly paused":   {result{keyCount: 1000, reattaching: reattaching{retries: 100, paused: 95}}, true},
+		"none reattached": {result{keyCount: 1000, reattaching: reattaching{retries: 100, disturbed: 50}}, false},
+		"mostly paused":   {result{keyCount: 1000, reattaching: reattaching{retries: 100, disturbed: 95}}, true},
 	} {
 		if err := c.result.reattachErr(); (err == nil) != c.passes {
 			t.Errorf("%s: got error %v", name, err)
