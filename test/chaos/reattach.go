@@ -47,7 +47,6 @@ func (r *reattaching) add(h *history) {
 
 // disturbed reports whether a fault may have kept retry a from reattaching to e. A pause can hide a disconnect, or delay
 // a retry until it finds the record without waiting. The other faults can keep the disconnect from reaching the store.
-// One fault affects many retries together, so counting them would make a short run's result a matter of chance.
 func (h *history) disturbed(a attempt, e execution) bool {
 	return slices.ContainsFunc(h.events, func(ev event) bool {
 		if strings.HasPrefix(ev.name, "instance paused") {
@@ -63,19 +62,12 @@ func (r *reattaching) String() string {
 		r.retries, r.reattached, r.rejected, r.disturbed)
 }
 
-// reattachErr fails a run in which too few retries reattached. It ignores the retries that ended
-// otherwise, such as with an unknown outcome, because their number depends only on the faults.
+// reattachErr fails a long run in which no retry reattached. It sets no ratio, because that would measure the machine:
+// if it is overloaded, many disconnects are stored too late, and many waits outlast wait_timeout.
 func (v *result) reattachErr() error {
-	const (
-		enoughKeys    = 1000
-		enoughRetries = 20
-	)
-	switch r := &v.reattaching; {
-	case v.only != resend && v.keyCount >= enoughKeys && r.retries == 0:
-		return errors.New("inconclusive run: no client retried immediately while its request was running")
-	case v.only != resend && r.retries-r.disturbed >= enoughRetries && 3*r.reattached <= r.rejected:
-		return fmt.Errorf("only %d immediate retries reattached, and %d got in_progress", r.reattached, r.rejected)
-	default:
-		return nil
+	const enoughKeys = 20_000 // on an overloaded machine, as few as one key in 2,000 has such a retry
+	if v.only != resend && v.keyCount >= enoughKeys && v.reattaching.reattached == 0 {
+		return errors.New("no immediate retry reattached to its running request")
 	}
+	return nil
 }

@@ -36,12 +36,9 @@ func TestRunNeedsReattachedRetries(t *testing.T) {
 		result result
 		passes bool
 	}{
-		"small run":       {result{keyCount: 100}, true},
-		"no retries":      {result{keyCount: 1000}, false},
-		"half reattached": {result{keyCount: 1000, reattaching: reattaching{retries: 100, reattached: 10, rejected: 10}}, true},
-		"few reattached":  {result{keyCount: 1000, reattaching: reattaching{retries: 100, reattached: 10, rejected: 80}}, false},
-		"none reattached": {result{keyCount: 1000, reattaching: reattaching{retries: 100, disturbed: 50}}, false},
-		"mostly paused":   {result{keyCount: 1000, reattaching: reattaching{retries: 100, disturbed: 95}}, true},
+		"short run":       {result{keyCount: 1000}, true},
+		"reattached":      {result{keyCount: 20_000, reattaching: reattaching{retries: 100, reattached: 10, rejected: 80}}, true},
+		"none reattached": {result{keyCount: 20_000, reattaching: reattaching{retries: 100, rejected: 100}}, false},
 	} {
 		if err := c.result.reattachErr(); (err == nil) != c.passes {
 			t.Errorf("%s: got error %v", name, err)

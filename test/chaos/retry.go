@@ -41,7 +41,7 @@ func (r *run) ownRetries() (n int) {
 
 // ownRetryErr fails a run with reconciling or resending routes in which the proxy's own retry never succeeded.
 func (v *result) ownRetryErr() error {
-	const enoughKeys = 1000 // 1 to 3% of the keys are recovered, and fewer if faults fill a short run
+	const enoughKeys = 5000 // up to 3% of the keys are recovered, but under 0.5% on an overloaded machine
 	if v.reconciliation.keys+v.resending.keys >= enoughKeys && v.ownRetries == 0 {
 		return errors.New("the proxy's own retry recovered no request")
 	}

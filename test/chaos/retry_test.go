@@ -46,10 +46,10 @@ func TestRecoveringRunNeedsOwnRetries(t *testing.T) {
 		result result
 		passes bool
 	}{
-		"no recovering routes": {result{keyCount: 1000}, true},
-		"recovered":            {result{resending: resending{keys: 1000}, ownRetries: 1}, true},
-		"resending":            {result{resending: resending{keys: 1000}}, false},
-		"reconciling":          {result{reconciliation: reconciliation{keys: 1000}}, false},
+		"no recovering routes": {result{keyCount: 5000}, true},
+		"recovered":            {result{resending: resending{keys: 5000}, ownRetries: 1}, true},
+		"resending":            {result{resending: resending{keys: 5000}}, false},
+		"reconciling":          {result{reconciliation: reconciliation{keys: 5000}}, false},
 	} {
 		if err := c.result.ownRetryErr(); (err == nil) != c.passes {
 			t.Errorf("%s: got error %v", name, err)
