@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -105,7 +106,10 @@ func (f *instanceFlags) client() (*cli.Client, error) {
 	if f.listen != "" || f.File == "" {
 		return cli.NewLocalClient(f.listen)
 	}
-	cfg, err := f.LoadIgnoring(func(path string) bool { return path == "upstream.url" })
+	// A deployment script may lack the variables and secrets that other sections refer to.
+	cfg, err := f.LoadIgnoring(func(path string) bool {
+		return path != "server" && path != "server.listen" && !strings.HasPrefix(path, "control")
+	})
 	if err != nil {
 		return nil, err
 	}
