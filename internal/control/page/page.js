@@ -174,8 +174,8 @@ function upstreamState() {
   if (failed < executed) return ["neutral", "failed " + formatDuration(failed) + " ago", "A guarded request failed, and none has been executed since."];
   const total = status.routes.reduce((n, r) => n + (r.requests?.executed || 0), 0);
   if (total === 0) return ["neutral", "no executions yet", "Waiting for a guarded request to be executed."];
-  const when = executed < Infinity ? formatDuration(executed) + " ago" : "earlier";
-  return ["neutral", "responded " + when, "It has executed " + count(total) + (total === 1 ? " guarded request." : " guarded requests.")];
+  const badge = executed < Infinity ? "responded " + formatDuration(executed) + " ago" : "no recent executions";
+  return ["neutral", badge, "It has executed " + count(total) + (total === 1 ? " guarded request." : " guarded requests.")];
 }
 
 function showUpstream(tone, state, evidence) {
