@@ -59,7 +59,18 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 	if c.subject == direct && (c.fault.losesResponses || c.fault.slowRequests) && r.duplicated == 0 {
 		r.violations = errors.Join(r.violations, fmt.Errorf("%v: nothing was duplicated, so the fault was not injected", c))
 	}
+	if c.mustNoticeOutage() && !slices.ContainsFunc(c.operations, func(o operation) bool { return len(o.attempts) > 1 }) {
+		r.violations = errors.Join(r.violations, fmt.Errorf("%v: nothing was retried, so the fault was not injected", c))
+	}
 	return r
+}
+
+// mustNoticeOutage reports whether the row has outages that reach the cell's client.
+func (c *cell) mustNoticeOutage() bool {
+	if c.fault.failsClosed {
+		return c.subject == holding
+	}
+	return c.fault.inject != nil && c.subject == direct
 }
 
 // violation describes what is unacceptable about an operation, or returns "".
