@@ -58,7 +58,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: idemproxy
-          image: idemproxy:0.4.0
+          image: idemproxy:0.5.0
           restartPolicy: Always # a native sidecar starts before the application and stops after it
           args: [serve]
           env: # `kubectl exec … /idemproxy keys` reads these too
@@ -99,7 +99,7 @@ spec:
             - {name: idemproxy-secrets, mountPath: /etc/idemproxy/secrets, readOnly: true}
       containers:
         - name: shop
-          image: idemproxy:0.4.0 # the sample API of `idemproxy demo`, in place of your application
+          image: idemproxy:0.5.0 # the sample API of `idemproxy demo`, in place of your application
           args: [demo, --api=127.0.0.1:8080] # on loopback, so that no client can bypass the proxy
           readinessProbe: # through the proxy, because the kubelet can't reach a loopback address
             httpGet: {path: /payments, port: 18080}

@@ -9,7 +9,7 @@ spec:
     spec:
       initContainers:
         - name: idemproxy
-          image: idemproxy:0.4.0
+          image: idemproxy:0.5.0
           restartPolicy: Always
           args: [serve]
           env:

@@ -18,7 +18,7 @@ func TestAdoption(t *testing.T) {
 	// connections, so this application closes them itself.
 	shop := n.withShop(read(t, dir+"/shop.yaml"), `{name: GRACEFUL, value: "yes"}`)
 	// Kustomize keeps the flow style of a list that it merges the sidecar into.
-	write(t, dir+"/shop.yaml", replace(t, shop, "      containers:", `      initContainers: [{name: migrate, image: "idemproxy:0.4.0", args: [version],
+	write(t, dir+"/shop.yaml", replace(t, shop, "      containers:", `      initContainers: [{name: migrate, image: "idemproxy:0.5.0", args: [version],
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}}]
       containers:`))
 	n.kubectl("apply", "--filename", dir+"/shop.yaml")

@@ -1,6 +1,6 @@
 # The application. This example uses the sample API of `idemproxy demo`, on loopback so that no
 # client can bypass the proxy.
-image: {repository: idemproxy, tag: 0.4.0, pullPolicy: IfNotPresent}
+image: {repository: idemproxy, tag: 0.5.0, pullPolicy: IfNotPresent}
 args: [demo, --api=127.0.0.1:8080]
 env: []
 # An optional Job that calls another service through its own sidecar, which makes its requests safe
