@@ -30,9 +30,11 @@ func startShim(t *testing.T, s harness.Store, onRequest func(request []byte)) *t
 func TestReplaysContinueWhileWritesAreSlow(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		var slow atomic.Bool
+		var held atomic.Int64
 		writes := harness.NewGate(t)
 		shim := startShim(t, s, func(request []byte) {
 			if slow.Load() && harness.IsClaimSwap(request) {
+				held.Add(1)
 				writes.Wait()
 			}
 		})
@@ -47,6 +49,8 @@ func TestReplaysContinueWhileWritesAreSlow(t *testing.T) {
 		slow.Store(true)
 		next := harness.Request{Key: harness.NewKey()}
 		p.Send(t, next).WantRejected(t, 503, "store_unavailable")
+		// A read that is sent together with the rollback would share its round trip, and time out with it.
+		harness.Eventually(t, "rolling back", func() bool { return held.Load() >= 2 })
 		for range 10 {
 			for first, req := range recorded {
 				p.Send(t, req).WantReplayOf(t, first)
