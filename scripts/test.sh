@@ -11,7 +11,7 @@ export TEST_PROGRAM=$PWD/.cache/test/idemproxy         # built once for all pack
 
 suites='
   race          the default tests, with the race detector (needs a C compiler)
-  race-core     like race, but only the unit tests and the most concurrent end-to-end tests
+  race-core     like race, but only the most concurrent packages and end-to-end tests
   cover         the default tests, with a coverage report in .cache/cover
   integration   tests with other programs, such as nginx, PgBouncer and curl, and the documentation
   servers       the stores on other Redis and PostgreSQL versions (needs micromamba)
@@ -76,7 +76,7 @@ race_suite() {
 
 race_core_suite() {
 	run stores -p 1 ./test/e2e/{faults,outage,streams}
-	run stores -p 3 -skip PgBouncer ./cmd/... ./internal/...
+	run stores -p 3 -skip PgBouncer ./internal/{dedup,migrate,proxy,proxy/{admission,recorder},server/...,store/...,upstream}
 }
 
 cover_suite() {
@@ -122,7 +122,6 @@ cover)
 	go tool cover -func .cache/cover/all.out | awk 'END { print $NF " of statements covered; see .cache/cover/index.html" }'
 	;;
 integration)
-	prefer_race
 	build
 	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 \
 		@trpc/server@10.45.2 @trpc/client@10.45.2 @apollo/server@4.12.2 graphql@16.11.0 cloudevents@8.0.3 || [ "${CI:-}" != true ]

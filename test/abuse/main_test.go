@@ -36,6 +36,14 @@ var write = flag.Bool("write", false, "write the results to test/abuse/README.md
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
+// skipSlowFill skips a scenario that fills a large container, unless FULL=1 or -write is set.
+func skipSlowFill(t *testing.T, memory int) {
+	t.Helper()
+	if memory == largeContainer && os.Getenv("FULL") != "1" && !*write {
+		t.Skip("set FULL=1 to run this scenario")
+	}
+}
+
 // A scenario describes the proxy under attack and the service that it must keep providing.
 type scenario struct {
 	// Description is the scenario's row in test/abuse/README.md.
