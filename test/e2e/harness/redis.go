@@ -3,7 +3,6 @@ package harness
 import (
 	"context"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -57,7 +56,14 @@ func (s Redis) OnlyKey(t *testing.T, prefix string) string {
 // StartRedisReplica starts a replica of master and waits until it has synchronized.
 func StartRedisReplica(t *testing.T, master *testenv.RedisServer) *testenv.RedisServer {
 	t.Helper()
-	s := testenv.StartRedis(t, "--replicaof", "127.0.0.1", strconv.Itoa(master.Port()))
+	return StartRedisReplicaOf(t, master.Addr())
+}
+
+// StartRedisReplicaOf is like StartRedisReplica, but connects to addr (host:port), which may be a shim.
+func StartRedisReplicaOf(t *testing.T, addr string) *testenv.RedisServer {
+	t.Helper()
+	host, port, _ := strings.Cut(addr, ":")
+	s := testenv.StartRedis(t, "--replicaof", host, port)
 	Eventually(t, "the replica to synchronize", func() bool {
 		return strings.Contains(s.Client().Info(t.Context(), "replication").Val(), "master_link_status:up")
 	})

@@ -2,7 +2,9 @@ package stores
 
 import (
 	"path/filepath"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
@@ -98,15 +100,31 @@ func TestNoDataLossIsReportedForAnIntactStore(t *testing.T) {
 func TestPlannedRedisFailoverIsNotDataLoss(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
-	replica := harness.StartRedisReplica(t, master)
+	// Replication stops at a new marker value. If it stopped between a write and its WAIT, the proxy
+	// would keep repeating that write, and both servers would have the same value.
+	markerWrite := regexp.MustCompile(`SET\r\n\$\d+\r\n\S*\.marker\.`)
+	var promoting, detached atomic.Bool
+	link := testenv.NewShim("127.0.0.1:0", master.Addr())
+	link.OnReply = func(stream []byte) bool {
+		if promoting.Load() && markerWrite.Match(stream) {
+			detached.Store(true)
+		}
+		return !detached.Load()
+	}
+	if err := link.Listen(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(link.Close)
+	replica := harness.StartRedisReplicaOf(t, link.Addr())
 	shim := testenv.StartShim(t, master.Addr())
 	up, p := harness.StartWithUpstream(t, harness.RedisStoreAt(shim.Addr(), harness.StoreTimeout, "wait_replicas: 1"), harness.Created, harness.PaymentsRoute)
 	req := harness.Request{Key: harness.NewKey()}
 	first := p.SendAndReplay(t, req, 201)
 	awaitMarkerChange(t, replica)
 
+	promoting.Store(true)
+	harness.Eventually(t, "a marker write that the replica misses", detached.Load)
 	replica.Do("replicaof", "no", "one")
-	awaitMarkerChange(t, master)
 	awaitMarkerWrites(t, p)
 	failOver(t, shim, master, replica)
 	awaitMarkerChange(t, replica)
@@ -141,7 +159,7 @@ func TestDataLossIsReportedWithoutReplicas(t *testing.T) {
 	replica.Kill()
 	master.Do("FLUSHALL")
 	p.AwaitLog(t, "store lost data")
-	awaitMarkerChange(t, master)
+	awaitMarkerWrites(t, p)
 	harness.StartRedisReplica(t, master)
 	awaitMarkerChange(t, master)
 	p.AwaitMetrics(t, map[string]float64{dataLosses: 1})
