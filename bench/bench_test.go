@@ -51,7 +51,7 @@ func TestBench(t *testing.T) {
 // checkStorage checks the bytes per key in Redis against the limit for each response.
 func checkStorage(t *testing.T, redis *subject) {
 	// Redis rounds a value up to its allocator's next size class, so a few more bytes can add a fifth.
-	// In this small sample, the server's own memory can add about 15 bytes per key to the published figures.
+	// This test stores far fewer keys than the benchmark, and has measured up to 15 bytes more per key.
 	limits := map[*response]float64{minimal: 515, express: 700, rails: 900, payment: 1300, webhook: 270}
 	for _, r := range responses {
 		f := redis.footprints[r]

@@ -59,7 +59,8 @@ func StartRedisReplica(t *testing.T, master *testenv.RedisServer) *testenv.Redis
 	return StartRedisReplicaOf(t, master.Addr())
 }
 
-// StartRedisReplicaOf is like StartRedisReplica, but connects to addr (host:port), which may be a shim.
+// StartRedisReplicaOf is like StartRedisReplica, but takes the master's address as host:port.
+// Pass the address of a [testenv.Shim] to inject faults into the replication stream.
 func StartRedisReplicaOf(t *testing.T, addr string) *testenv.RedisServer {
 	t.Helper()
 	host, port, _ := strings.Cut(addr, ":")

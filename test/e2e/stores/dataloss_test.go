@@ -100,8 +100,9 @@ func TestNoDataLossIsReportedForAnIntactStore(t *testing.T) {
 func TestPlannedRedisFailoverIsNotDataLoss(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
-	// Replication stops at a new marker value. If it stopped between a write and its WAIT, the proxy
-	// would keep repeating that write, and both servers would have the same value.
+	// The test needs a marker write that reaches only the master, so link drops that write from the
+	// replication stream. Promoting the replica at an arbitrary time is not enough: if the replica has
+	// received a write but not yet acknowledged it, the proxy retries that write and makes no new one.
 	markerWrite := regexp.MustCompile(`SET\r\n\$\d+\r\n\S*\.marker\.`)
 	var promoting, detached atomic.Bool
 	link := testenv.NewShim("127.0.0.1:0", master.Addr())
