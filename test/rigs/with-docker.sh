@@ -34,6 +34,10 @@ echo "{\"cliPluginsExtraDirs\": [\"$client_dir/bin\"]}" >"$DOCKER_CONFIG/config.
 docker compose version >/dev/null && docker buildx version >/dev/null ||
 	fail 'the Compose and Buildx plugins are missing; install them, or install micromamba to have them fetched'
 
+# The tests lose containers but never the machine, so the volumes can be in memory, where a busy disk can't stall them.
+mkdir -p "$SANDBOX/docker/volumes"
+mount -t tmpfs -o size=1g tmpfs "$SANDBOX/docker/volumes"
+
 echo '{}' >"$SANDBOX/daemon.json"
 dockerd --config-file "$SANDBOX/daemon.json" --data-root "$SANDBOX/docker" --exec-opt native.cgroupdriver=cgroupfs \
 	--host "$DOCKER_HOST" >"$SANDBOX/dockerd.log" 2>&1 &

@@ -22,6 +22,8 @@ import (
 const (
 	root  = "../../.."
 	image = "idemproxy:local"
+	// storeTimeout replaces the default, because parallel tests can starve a store of CPU time or disk access for longer.
+	storeTimeout = "timeout: 5s"
 )
 
 // client opens a connection per request, so that it never uses one to a stopped container.
@@ -155,10 +157,11 @@ func (p *project) edit(t *testing.T, file, pattern, replacement string) (undo fu
 }
 
 // useShop replaces the sample application with the test application, as a user would. The shop has
-// no health check, boots slowly, and calls a payment provider outside Docker.
+// no health check, boots slowly, and calls a payment provider outside Docker. It also sets storeTimeout.
 func (p *project) useShop(t *testing.T) {
 	t.Helper()
 	p.provider = newProvider(t)
+	p.edit(t, "config/idemproxy.yaml", `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
 	p.edit(t, p.files[0], `(?m)^  app:\n    image: .*\n    pull_policy: .*\n    command: .*\n    healthcheck: .*\n`,
 		fmt.Sprintf("  app:\n    image: shop:1\n    environment: {LISTEN: \":3000\", BOOT_DELAY: 5s, PROVIDER_URL: %q}\n", p.provider.URL))
 }

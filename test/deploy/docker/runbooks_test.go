@@ -53,7 +53,6 @@ func TestMigration(t *testing.T) {
 	parallel(t)
 	const file, config, oldConfig, newConfig = "compose.ha.yaml", "config/idemproxy.yaml", "config/old.yaml", "config/new.yaml"
 	const storeSection = `(?m)^store:\n(  .*\n)+`
-	const storeTimeout = "timeout: 5s" // parallel tests can starve a store for longer than the default
 	guide := readProcedure(t, "guides/compose.md", "## Migrate")
 	p := newProject(t, file)
 	p.useShop(t)
