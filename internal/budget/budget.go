@@ -6,7 +6,9 @@
 package budget
 
 import (
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 
 	"github.com/pbnjay/memory"
 )
@@ -25,6 +27,23 @@ type Limit int64
 
 // Current returns the Go memory limit of the process.
 func Current() Limit { return Limit(debug.SetMemoryLimit(-1)) }
+
+// largeAllocation is the size from which Reclaim measures the memory.
+const largeAllocation = 64 << 10
+
+// Reclaim waits for a garbage collection if a large allocation of n bytes would exceed l. The runtime
+// limits the collector to half of the CPU time, so code that does little but allocate can outrun it.
+// See https://go.dev/doc/gc-guide#Memory_limit.
+func (l Limit) Reclaim(n int) {
+	if n < largeAllocation {
+		return
+	}
+	classes := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"}}
+	metrics.Read(classes)
+	if used := classes[0].Value.Uint64() - classes[1].Value.Uint64() - classes[2].Value.Uint64(); used+uint64(n) > uint64(l) {
+		runtime.GC()
+	}
+}
 
 // Default returns the default of limits.max_buffered_bytes and of store.memory.max_bytes.
 func (l Limit) Default() int64 { return min(int64(l)/3, 256*mib) }
