@@ -28,19 +28,14 @@ type Limit int64
 // Current returns the Go memory limit of the process.
 func Current() Limit { return Limit(debug.SetMemoryLimit(-1)) }
 
-// largeAllocation is the size from which Reclaim measures the memory.
-const largeAllocation = 64 << 10
-
-// Reclaim waits for a garbage collection if a large allocation of n bytes would exceed l. The runtime
-// limits the collector to half of the CPU time, so code that does little but allocate can outrun it.
+// Reclaim forces a garbage collection if allocating n more bytes would exceed l. They may still not fit afterwards.
+// The runtime limits the collector to half of the CPU time, so code that does little but allocate can outrun it.
 // See https://go.dev/doc/gc-guide#Memory_limit.
 func (l Limit) Reclaim(n int) {
-	if n < largeAllocation {
-		return
-	}
-	classes := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"}}
-	metrics.Read(classes)
-	if used := classes[0].Value.Uint64() - classes[1].Value.Uint64() - classes[2].Value.Uint64(); used+uint64(n) > uint64(l) {
+	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"}}
+	metrics.Read(samples)
+	total, released, reusable := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
+	if total-released-reusable+uint64(n) > uint64(l) {
 		runtime.GC()
 	}
 }
