@@ -6,9 +6,7 @@
 package budget
 
 import (
-	"runtime"
 	"runtime/debug"
-	"runtime/metrics"
 
 	"github.com/pbnjay/memory"
 )
@@ -28,18 +26,6 @@ type Limit int64
 // Current returns the Go memory limit of the process.
 func Current() Limit { return Limit(debug.SetMemoryLimit(-1)) }
 
-// Reclaim forces a garbage collection if allocating n more bytes would exceed l. They may still not fit afterwards.
-// The runtime limits the collector to half of the CPU time, so code that does little but allocate can outrun it.
-// See https://go.dev/doc/gc-guide#Memory_limit.
-func (l Limit) Reclaim(n int) {
-	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"}}
-	metrics.Read(samples)
-	total, released, reusable := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
-	if total-released-reusable+uint64(n) > uint64(l) {
-		runtime.GC()
-	}
-}
-
 // Default returns the default of limits.max_buffered_bytes and of store.memory.max_bytes.
 func (l Limit) Default() int64 { return min(int64(l)/3, 256*mib) }
 
@@ -52,6 +38,9 @@ func (l Limit) ReceiveWindows() int64 { return int64(l) / 16 }
 // LargeOperations returns how many store operations with a large entry may run concurrently, and likewise
 // how many large bodies may be parsed. No other limit counts the copies that they make.
 func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }
+
+// Frames returns how many compressed records of 16 to 64 KiB may wait for the decompressor.
+func (l Limit) Frames() int { return 32 * l.LargeOperations() }
 
 // Clients returns the limit on the memory for client connections and requests, given the limits of the
 // store and of buffered bodies.

@@ -25,7 +25,7 @@ func TestAllBudgetsAtOnce(t *testing.T) {
 		bodiesFirst bool
 	}{"sockets-first": {smallContainer, false}, "bodies-first": {smallContainer, true}, "1GiB": {largeContainer, false}} {
 		t.Run(name, func(t *testing.T) {
-			skipSlowFill(t, c.memory)
+			skipUnlessFull(t, c.memory == largeContainer)
 			order := "WebSockets, then stalled bodies"
 			if c.bodiesFirst {
 				order = "stalled bodies, then WebSockets"

@@ -33,7 +33,7 @@ func TestHealthyCapacity(t *testing.T) {
 	for _, want := range minimumCapacity {
 		size := formatSize(want.memory)
 		t.Run(strings.ReplaceAll(size, " ", "")+"-"+want.store, func(t *testing.T) {
-			skipSlowFill(t, want.memory)
+			skipUnlessFull(t, want.memory == largeContainer)
 			var cells []string
 			tests := []capacityTest{
 				{"websockets", (*crowd).webSocket, want.webSockets, false},

@@ -36,10 +36,10 @@ var write = flag.Bool("write", false, "write the results to test/abuse/README.md
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// skipSlowFill skips a scenario that fills a large container, unless FULL=1 or -write is set.
-func skipSlowFill(t *testing.T, memory int) {
+// skipUnlessFull skips an optional scenario, which is slow or a variant of another, unless FULL=1 or -write is set.
+func skipUnlessFull(t *testing.T, optional bool) {
 	t.Helper()
-	if memory == largeContainer && os.Getenv("FULL") != "1" && !*write {
+	if optional && os.Getenv("FULL") != "1" && !*write {
 		t.Skip("set FULL=1 to run this scenario")
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"go.etcd.io/bbolt"
 	boltErrors "go.etcd.io/bbolt/errors"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/setting"
 	"idemproxy/internal/store/driver"
 )
@@ -28,6 +29,8 @@ import (
 //
 // Concurrent changes share one commit and one sync. Expired entries are deleted in the background
 // and their space is reused, but the file never shrinks.
+//
+// Each call returns its own copy of Data, which the caller may overwrite.
 //
 // Adjusting the wall clock has no effect while the process runs. Adjusting it between runs
 // lengthens or shortens all remaining leases and TTLs.
@@ -146,7 +149,7 @@ func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) 
 	if err != nil {
 		return nil, err
 	}
-	stored, err := f.get(id)
+	stored, err := f.get(id, budget.Allocate)
 	if errors.Is(err, errMoved) { // wait for the current commit to update the index
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
 		defer cancel()
@@ -154,7 +157,7 @@ func (s *Store) read(ctx context.Context, id driver.ID) (*driver.Stored, error) 
 			return nil, err
 		}
 		defer f.unlock()
-		stored, err = f.get(id)
+		stored, err = f.get(id, func(n int) []byte { return make([]byte, 0, n) }) // don't keep the writer waiting
 	}
 	return stored, s.readError(err)
 }
@@ -294,21 +297,40 @@ func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).M
 // just replaced the entry.
 var errMoved = fmt.Errorf("indexed entry is missing: %w", driver.ErrUnreadable)
 
-// get returns a copy of the entry for id, or nil if there is none.
-func (f *file) get(id driver.ID) (stored *driver.Stored, err error) {
-	p := f.find(digestOf(id))
-	if p.number == 0 {
-		return nil, nil
+// get returns a copy of the entry for id, or nil if there is none. It calls allocate for large data
+// between two transactions, because an open transaction can block the writer, and with it all other readers.
+func (f *file) get(id driver.ID, allocate func(n int) []byte) (*driver.Stored, error) {
+	buffer := []byte{}
+	for {
+		p := f.find(digestOf(id))
+		if p.number == 0 {
+			return nil, nil
+		}
+		stored, size, err := f.copyEntry(p.number, buffer)
+		if stored != nil || err != nil {
+			return stored, err
+		}
+		buffer = allocate(size)
 	}
+}
+
+// copyEntry returns the entry with the given number, with its Data appended to buffer. If Data is large and
+// exceeds the capacity of buffer, copyEntry returns only its size.
+func (f *file) copyEntry(number uint64, buffer []byte) (copied *driver.Stored, size int, err error) {
 	err = recoverPanics(func() error {
 		return f.db.View(func(tx *bbolt.Tx) error {
-			if stored, err = load(tx, p.number); err == nil {
-				stored.Data = bytes.Clone(stored.Data)
+			stored, err := load(tx, number)
+			if err != nil {
+				return err
 			}
-			return err
+			if size = len(stored.Data); size < budget.LargeAllocation || size <= cap(buffer) {
+				stored.Data = append(buffer, stored.Data...)
+				copied = stored
+			}
+			return nil
 		})
 	})
-	return stored, err
+	return copied, size, err
 }
 
 // load returns the entry with the given number. Its Data is memory-mapped and valid only until tx

@@ -74,6 +74,9 @@ func (h *batchHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
 		select {
 		case h.large <- struct{}{}:
 			defer func() { <-h.large }()
+			if slices.Contains(cmd.Args(), any(noSizeLimit)) {
+				budget.Reclaim() // a large reply is copied several times
+			}
 			return next(ctx, cmd)
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", batch.ErrNotSent, ctx.Err())
