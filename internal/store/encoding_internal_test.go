@@ -7,12 +7,13 @@ import (
 	"errors"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"idemproxy/internal/store/driver"
 )
 
 func TestLargeFrameIsFetchedAgainAfterWaiting(t *testing.T) {
-	s, err := newEncoded(Config{})
+	s, err := newEncoded(Config{Timeout: time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,10 +33,8 @@ func TestLargeFrameIsFetchedAgainAfterWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s.frames = make(chan struct{}, 1)
 		s.frames <- struct{}{}
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		if _, _, err := s.read(ctx, "id", fetch); !errors.Is(err, context.Canceled) || !errors.Is(err, driver.ErrNotApplied) {
-			t.Errorf("a canceled read returned %v, want a cancellation that is not applied", err)
+		if _, _, err := s.read(t.Context(), "id", fetch); !errors.Is(err, driver.ErrExists) || !errors.Is(err, driver.ErrNotApplied) {
+			t.Errorf("a read that got no turn returned %v, want ErrExists and ErrNotApplied", err)
 		}
 		go mustRead(2)
 		synctest.Wait()

@@ -112,6 +112,9 @@ var (
 	// another program or an incompatible version. An ID with an unreadable value must never be
 	// treated as free.
 	ErrUnreadable = errors.New("stored entry is unreadable")
+	// ErrExists means that the call found an entry, but failed to fetch its large Data in a second step.
+	// It accompanies another error that describes the failure.
+	ErrExists = errors.New("the entry exists")
 	// ErrClosed means that Close has been called.
 	ErrClosed = errors.New("store is closed")
 	// ErrInvalidCursor means that the cursor passed to List is malformed.

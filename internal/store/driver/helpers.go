@@ -56,6 +56,14 @@ func NotApplied(err error) error {
 	return fmt.Errorf("%w: %w", ErrNotApplied, err)
 }
 
+// Exists returns an error that wraps both ErrExists and err, or nil if err is nil.
+func Exists(err error) error {
+	if err == nil || errors.Is(err, ErrExists) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrExists, err)
+}
+
 // CheckOpen returns an error that wraps ErrNotApplied if the store is closed or ctx is done. Stores
 // call it at the start of every operation.
 func CheckOpen(ctx context.Context, closed bool) error {

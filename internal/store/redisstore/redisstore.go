@@ -128,7 +128,8 @@ func (s *Store) withData(ctx context.Context, id driver.ID, e driver.Entry) (dri
 	if e.Data != nil || e.Size <= 0 {
 		return e, nil
 	}
-	return s.getUpTo(ctx, id, noSizeLimit)
+	e, err := s.getUpTo(ctx, id, noSizeLimit)
+	return e, driver.Exists(err)
 }
 
 // noSizeLimit makes getUpTo return Data of any size.
