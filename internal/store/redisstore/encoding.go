@@ -76,8 +76,9 @@ func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if state <= 0 || err != nil {
 		return driver.Entry{}, driver.ErrUnreadable
 	}
+	token := strings.Clone(value[4:versionLength]) // a substring would keep the whole reply in memory
 	stored := driver.Stored{
-		State: driver.State(state), Token: driver.Token(value[4:versionLength]), LeaseEnd: ttl - int64(margin),
+		State: driver.State(state), Token: driver.Token(token), LeaseEnd: ttl - int64(margin),
 		Expiry: max(ttl, 1), // PTTL is 0 during a key's last millisecond
 	}
 	e := stored.Entry(id, 0)
