@@ -58,7 +58,7 @@ func TestUnreadCopiedReplays(t *testing.T) {
 		{store: "file", response: "an incompressible 1 MB", body: random, full: true},
 		{store: "file", response: "an encrypted 1 MB", body: random, encrypted: true},
 		{store: "redis", response: "an encrypted 1 MB", body: random, encrypted: true},
-		// Batches of up to 128 such replies arrive whether or not there is memory for them.
+		// The peak is higher, because the proxy reads up to 128 Redis replies in a batch without checking its memory.
 		{store: "redis", response: "a partly compressible 1 MB", body: partly, full: true, peakPercent: 98},
 		{store: "postgres", response: "an encrypted 1 MB", body: random, encrypted: true, full: true},
 		{store: "postgres", response: "a partly compressible 1 MB", body: partly, full: true},
@@ -85,7 +85,7 @@ func TestUnreadCopiedReplays(t *testing.T) {
 	}
 }
 
-// A full store leaves the garbage collector little room, so the replays often wait for it. Payments must not.
+// A nearly full memory store leaves little free memory, so the garbage collector runs constantly during the flood.
 func TestReplayFloodBesideFullStore(t *testing.T) {
 	scenario{
 		Description: "200 clients request the replay of a compressible 1 MB response 15 times each, beside 27 MB in the memory store",

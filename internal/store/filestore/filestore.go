@@ -297,8 +297,8 @@ func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).M
 // just replaced the entry.
 var errMoved = fmt.Errorf("indexed entry is missing: %w", driver.ErrUnreadable)
 
-// get returns a copy of the entry for id, or nil if there is none. It calls allocate for large data
-// between two transactions, because an open transaction can block the writer, and with it all other readers.
+// get returns a copy of the entry for id, or nil if there is none. For large data, it calls allocate,
+// which may block. No transaction is open then, because one can block the writer and all other readers.
 func (f *file) get(id driver.ID, allocate func(n int) []byte) (*driver.Stored, error) {
 	buffer := []byte{}
 	for {
