@@ -1,11 +1,13 @@
 package testenv
 
 import (
+	"errors"
 	"math/rand/v2"
 	"net"
 	"net/netip"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -47,12 +49,12 @@ func reserve(port int) bool {
 	if err != nil {
 		return false
 	}
-	tcp, err := net.Listen("tcp", loopback(port))
-	if err != nil {
+	// Don't probe by listening. A process that another goroutine starts at that moment would inherit
+	// the socket until it calls exec, and the caller would find the port in use.
+	if err := Dial(loopback(port)); !errors.Is(err, syscall.ECONNREFUSED) {
 		_ = udp.Close()
 		return false
 	}
-	_ = tcp.Close()
 	ports.reservations = append(ports.reservations, udp)
 	if len(ports.reservations) > maxReservations {
 		_ = ports.reservations[0].Close()

@@ -1,0 +1,31 @@
+package testenv
+
+import (
+	"net"
+	"os/exec"
+	"sync"
+	"testing"
+)
+
+// Parallel tests start processes while others choose ports and listen on them immediately.
+func TestFreePortWhileProcessesStart(t *testing.T) {
+	var starters sync.WaitGroup
+	t.Cleanup(starters.Wait)
+	for range 4 {
+		starters.Go(func() {
+			for t.Context().Err() == nil {
+				if err := exec.Command("true").Run(); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	for range maxReservations {
+		l, err := net.Listen("tcp", FreeAddr())
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.Close()
+	}
+}
