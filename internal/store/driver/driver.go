@@ -31,7 +31,8 @@ import (
 // A Store holds entries until they expire.
 //
 // All methods are safe for concurrent use and respect their context's deadline. Data slices are
-// shared between the caller and the store, so neither may modify one after passing or receiving it.
+// shared between the caller and the store, so neither may modify one after passing or receiving it,
+// unless the implementation documents that it returns copies.
 type Store interface {
 	// Swap is an atomic compare-and-swap, normally in one round trip. If the entry for id has the
 	// expected version, Swap updates it with the fields of next. The zero Version matches only if
