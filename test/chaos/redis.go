@@ -115,7 +115,10 @@ func (r *run) failoverFaults() []fault {
 		wait(ctx, upTo(rng, lease))
 		master.kill()
 		// A promotion may have saved the wrong password in the replica's redis.conf, so rewrite the file.
-		err = errors.Join(err, replica.expect(`CONFIG SET masterauth ""`, "OK"), replica.expect("CONFIG REWRITE", "OK"))
+		// Retry, because the Sentinel disconnects the replica's clients when it promotes the replica.
+		err = errors.Join(err, replica.Await(func() error {
+			return errors.Join(replica.expect(`CONFIG SET masterauth ""`, "OK"), replica.expect("CONFIG REWRITE", "OK"))
+		}))
 		// Don't insist on the failover: a Sentinel that was recently paused does nothing for 30 seconds.
 		testenv.Poll(5*time.Second, func() bool { return sentinel.expect("INFO sentinel", "address="+replica.shim.Addr()) == nil })
 		return errors.Join(err, master.start())
