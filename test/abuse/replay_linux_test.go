@@ -3,6 +3,7 @@ package abuse
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"slices"
@@ -99,9 +100,13 @@ func TestReplayFloodBesideFullStore(t *testing.T) {
 		},
 		MayReject: true,
 	}.run(t, func(p *harness.Proxy) {
-		postKeys(t, "http://"+p.Addr+"/large", "", 1, 30, 0)
+		if statuses := postKeys(t, "http://"+p.Addr+"/large", "", 1, 30, 0); statuses[http.StatusOK] != 30 {
+			t.Fatalf("filling the store: got statuses %v, want 30 times 200", statuses)
+		}
 		req := harness.Request{Target: "/export", Key: harness.NewKey()}
 		p.SendAndReplay(t, req, http.StatusOK)
+		const statusLine = "HTTP/1.1 200"
+		var replays atomic.Int64
 		var clients sync.WaitGroup
 		for range 200 {
 			clients.Go(func() {
@@ -113,11 +118,16 @@ func TestReplayFloodBesideFullStore(t *testing.T) {
 					}
 					_ = conn.SetDeadline(time.Now().Add(harness.Timeout))
 					_, _ = conn.Write(req.Bytes())
-					_, _ = conn.Read(make([]byte, 1))
+					if got, _ := io.ReadAll(io.LimitReader(conn, int64(len(statusLine)))); string(got) == statusLine {
+						replays.Add(1)
+					}
 					conn.Close()
 				}
 			})
 		}
 		clients.Wait()
+		if replays.Load() == 0 {
+			t.Error("no request of the flood got a replay")
+		}
 	})
 }
