@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Parallel tests start processes while others choose ports and listen on them immediately.
+// A port must be usable as soon as FreePort returns, even while other goroutines start processes.
 func TestFreePortWhileProcessesStart(t *testing.T) {
 	var starters sync.WaitGroup
 	t.Cleanup(starters.Wait)
