@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"runtime/metrics"
 	"sync"
+	"sync/atomic"
 )
 
 // LargeAllocation is the size in bytes from which Allocate may wait.
@@ -25,14 +26,28 @@ func Allocate(n int) []byte {
 	return make([]byte, 0, n)
 }
 
-// Reclaim waits for one garbage collection if the process exceeds the Go memory limit. The runtime
-// limits the collector to half of the CPU time, so code that does little but allocate can outrun it.
-// See https://go.dev/doc/gc-guide#Memory_limit.
+// reclaimInterval is how many bytes the process must allocate between two collections by Reclaim. If live data
+// alone exceeds the limit, every call would otherwise wait for a collection that frees almost nothing.
+const reclaimInterval = mib
+
+// nextReclaim is the total of allocated bytes from which Reclaim may collect again.
+var nextReclaim atomic.Uint64
+
+// Reclaim waits for one garbage collection if the process exceeds the Go memory limit, about once per
+// reclaimInterval at most. The runtime limits the collector to half of the CPU time, so code that does little but
+// allocate can outrun it. See https://go.dev/doc/gc-guide#Memory_limit.
 func Reclaim() {
-	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"}}
+	samples := []metrics.Sample{
+		{Name: "/memory/classes/total:bytes"},
+		{Name: "/memory/classes/heap/released:bytes"},
+		{Name: "/memory/classes/heap/free:bytes"},
+		{Name: "/gc/heap/allocs:bytes"},
+	}
 	metrics.Read(samples)
 	total, released, reusable := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
-	if total-released-reusable > uint64(Current()) {
+	allocated := samples[3].Value.Uint64()
+	if total-released-reusable > uint64(Current()) && allocated >= nextReclaim.Load() {
 		runtime.GC()
+		nextReclaim.Store(allocated + reclaimInterval) // only now, so that concurrent callers wait too
 	}
 }
