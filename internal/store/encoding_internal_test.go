@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/memstore"
 )
 
 func TestLargeFrameIsFetchedAgainAfterWaiting(t *testing.T) {
@@ -43,5 +44,11 @@ func TestLargeFrameIsFetchedAgainAfterWaiting(t *testing.T) {
 		if len(s.frames) != 0 {
 			t.Error("the read kept its turn")
 		}
+
+		// The memory store needs no turn.
+		s.Store = memstore.Open(memstore.DefaultConfig())
+		defer s.Close()
+		s.frames <- struct{}{}
+		mustRead(1)
 	})
 }

@@ -55,6 +55,7 @@ func TestUnreadCopiedReplays(t *testing.T) {
 	}{
 		{store: "memory", response: "a compressible 1 MB", body: compressibleBody},
 		{store: "memory", response: "a compressible 60 kB", body: compressibleBody[:60_000], full: true},
+		{store: "memory", response: "a partly compressible 1 MB", body: partly, full: true},
 		{store: "memory", response: "an encrypted 1 MB", body: random, encrypted: true, full: true},
 		{store: "file", response: "an incompressible 1 MB", body: random, full: true},
 		{store: "file", response: "an encrypted 1 MB", body: random, encrypted: true},
