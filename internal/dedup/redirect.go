@@ -155,7 +155,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *polic
 	}
 	chain, err := ReadChain(ctx, l.store, root)
 	if err != nil {
-		return StoreFailure(err), nil
+		return StoreFailure(driver.Exists(err)), nil
 	}
 	if i := slices.IndexFunc(chain, func(e driver.Entry) bool { return e.ID == id }); i >= 0 {
 		return l.decideExisting(ctx, rule, hop(*op, id, chain[:i]), chain[i])
@@ -297,7 +297,7 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *rejection.Rejection {
 	switch challenge, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
 	case err != nil:
-		return StoreFailure(err).Rejection
+		return StoreFailure(driver.Exists(err)).Rejection
 	case challenge.State == driver.Free:
 		return otherCredentials()
 	}

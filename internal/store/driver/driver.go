@@ -113,7 +113,7 @@ var (
 	// another program or an incompatible version. An ID with an unreadable value must never be
 	// treated as free.
 	ErrUnreadable = errors.New("stored entry is unreadable")
-	// ErrExists means that the call found an entry, but failed to fetch its large Data in a second step.
+	// ErrExists means that an entry was found, but a further read failed, such as that of its large Data.
 	// It accompanies another error that describes the failure.
 	ErrExists = errors.New("the entry exists")
 	// ErrClosed means that Close has been called.
