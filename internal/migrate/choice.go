@@ -3,6 +3,7 @@ package migrate
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"idemproxy/internal/dedup"
@@ -22,8 +23,9 @@ type Choice struct {
 
 // A key is a request's operation under one file.
 type key struct {
-	read func(context.Context, driver.ID) (driver.Entry, error) // reads the file's store
-	op   policy.Operation
+	store driver.Store
+	read  func(context.Context, driver.ID) (driver.Entry, error) // store.Get, possibly with further checks
+	op    policy.Operation
 }
 
 // get returns the key's entry, which is free if the file rejects the request or does not guard it.
@@ -52,21 +54,22 @@ func (k *key) rank(e driver.Entry) int {
 // Choose decides which file serves a request, given its operation under each. An operation without an ID means
 // that the file rejects the request or does not guard it. A new key costs one read.
 func (m *Migration) Choose(own, other policy.Operation) *Choice {
-	c := &Choice{key: key{m.Own.Store.Get, own}, rival: key{m.getOther, other}}
+	c := &Choice{key: key{m.Own.Store, m.Own.Store.Get, own}, rival: key{m.Other.Store, m.getOther, other}}
 	theirs, otherErr := c.rival.get()
 	if otherErr == nil && theirs.State == driver.Free {
 		return c
 	}
 	ours, ownErr := c.key.get()
 	ownRank, otherRank := c.key.rank(ours), c.rival.rank(theirs)
-	c.Found = ownRank+otherRank > 0
+	// Err keeps only one of the errors, and either can show that the key exists.
+	c.Found = ownRank+otherRank > 0 || errors.Is(errors.Join(ownErr, otherErr), driver.ErrExists)
 	// Any entry but a matching record may be left over from a request that backed off, while the store that
 	// failed has the record.
 	if max(ownRank, otherRank) < matching+recorded {
 		c.Err = cmp.Or(otherErr, ownErr)
 	}
 	// All instances must break a tie in the same way, so the new file wins.
-	winsTie := otherRank == ownRank && c.Found && !m.FromOther
+	winsTie := otherRank == ownRank && ownRank > 0 && !m.FromOther
 	c.Other = otherRank > ownRank || winsTie
 	if c.Other {
 		c.key, c.rival = c.rival, c.key
@@ -101,4 +104,20 @@ func (c *Choice) Confirm(d dedup.Decision) dedup.Decision {
 	}
 	d.Claim.RollBack(context.Background())
 	return dedup.Decision{Operation: d.Operation, Rejection: rej}
+}
+
+// fence prevents the remaining store from getting a record for the request, whose unknown outcome u is about
+// to be reconciled. u may be left over from a request that backed off, while the instance that executed the
+// operation is still trying to record it. fence returns false if that instance has done so, or still has its lease.
+func (c *Choice) fence(ctx context.Context, u *dedup.Unresolved) (bool, error) {
+	switch e, err := c.rival.get(); {
+	case err != nil:
+		return false, err
+	case c.rival.rank(e) < matching, e.Token == u.Token(): // equal tokens mean that both files name the same store
+		return true, nil
+	case e.State == driver.Unknown:
+		return dedup.Fence(ctx, c.rival.store, c.rival.op.ID, e.Token)
+	default:
+		return false, nil
+	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/memstore"
 )
@@ -203,6 +204,18 @@ func TestOnlyMatchingRecordDecidesDuringOutage(t *testing.T) {
 	}
 }
 
+func TestKeyIsFoundIfOnlyItsDataIsUnavailable(t *testing.T) {
+	for name, newStore := range map[string]func() error{"healthy": healthy, "down": down} {
+		withFiles(t, name, func(t *testing.T, old, next *file) {
+			old.store.hook = func() error { return driver.Exists(down()) }
+			next.store.hook = newStore
+			if choice, _ := next.locate(); !choice.Found || choice.Err == nil {
+				t.Errorf("got %+v, want a found key and an error", choice)
+			}
+		})
+	}
+}
+
 // An attempt is a request on the instance that runs a file. Each call of advance accesses one store.
 type attempt struct {
 	running, serving *file
@@ -368,4 +381,58 @@ func TestContinuingClaims(t *testing.T) {
 			_ = d.Claim.Release(t.Context())
 		})
 	}
+}
+
+// beginLookup leaves an unknown outcome in f's store, and starts a retry that reconciles it. The returned
+// function ends the lookup with a found operation.
+func (f *file) beginLookup() (end func() dedup.Decision) {
+	f.rule.OnUnknownOutcome, f.rule.Reference, f.rule.Reconcile.URL = policy.UnknownReconcile, selector.Selector{JSON: "/ref"}, "/pay?ref={reference}"
+	f.op.Request = f.rule.Describe(selector.Request{Method: "POST", Target: "/pay", Body: []byte(`{"ref":"a"}`)})
+	f.put(entry{state: driver.Unknown})
+	choice, _ := f.locate()
+	u := f.claim(f.op).Unresolved
+	return func() dedup.Decision {
+		d, _ := choice.Wrap(f.ledger).Recover(f.t.Context(), &f.rule, f.op, u, &dedup.Record{Status: 200, Time: time.Now()})
+		return d
+	}
+}
+
+func TestRecoveryConsidersRemainingStore(t *testing.T) {
+	for name, c := range map[string]struct {
+		duringLookup func(old *file)
+		want         string
+	}{
+		"free":                    {func(*file) {}, "replayed"},
+		"unknown":                 {func(old *file) { old.put(entry{state: driver.Unknown}) }, "replayed"},
+		"another client's record": {func(old *file) { old.put(entry{driver.Recorded, "scope"}) }, "replayed"},
+		"claimed":                 {func(old *file) { old.put(entry{state: driver.Claimed}) }, "outcome_unknown"},
+		"recorded":                {func(old *file) { old.put(entry{state: driver.Recorded}) }, "outcome_unknown"},
+		"down":                    {func(old *file) { old.store.hook = down }, "outcome_unknown"},
+	} {
+		withFiles(t, name, func(t *testing.T, old, next *file) {
+			end := next.beginLookup()
+			c.duringLookup(old)
+			wantOutcome(t, end(), c.want)
+			if state := next.state(); (state == driver.Recorded) != (c.want == "replayed") {
+				t.Errorf("got state %v in the new store", state)
+			}
+		})
+	}
+	withFiles(t, "same store", func(t *testing.T, old, next *file) {
+		next.step.Other.Store, old.op = next.store, next.op
+		wantOutcome(t, next.beginLookup()(), "replayed")
+	})
+}
+
+func TestRecoveryFencesHolderInRemainingStore(t *testing.T) {
+	withFiles(t, "step 2", func(t *testing.T, old, next *file) {
+		holder := old.claim(old.op).Claim
+		_, _, err := old.store.Swap(t.Context(), old.op.ID, driver.Version{Token: holder.Token(), State: driver.Claimed}, driver.Entry{Lease: time.Millisecond})
+		must(t, err)
+		time.Sleep(2 * time.Millisecond)
+		wantOutcome(t, next.beginLookup()(), "replayed")
+		if err := holder.Complete(t.Context(), &dedup.Record{Status: 201, Time: time.Now()}); !errors.Is(err, dedup.ErrFenced) {
+			t.Errorf("the holder's late write returned %v, want ErrFenced", err)
+		}
+	})
 }
