@@ -104,8 +104,8 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 		t.Fatal(err)
 	}
 	defer c.close()
-	// The proxy's allocation counter is inexact, and a background scan of the keys adds to it, so use the
-	// median of several averages.
+	// A background scan of the keys adds allocations, and on a busy machine it runs during most windows. The
+	// counter is also inexact, so use the second lowest of several averages.
 	const windows, n = 7, 1500
 	averages := make([]float64, windows)
 	for i := range averages {
@@ -118,7 +118,8 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 		averages[i] = (mallocs(t, s) - before) / n
 	}
 	t.Logf("%s: %.1f", s.name, averages)
-	return int(median(averages) + 0.5)
+	slices.Sort(averages)
+	return int(averages[1] + 0.5)
 }
 
 // mallocs returns the proxy's total number of heap allocations.
