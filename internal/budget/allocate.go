@@ -30,7 +30,7 @@ func Allocate(n int) []byte {
 // alone exceeds the limit, every call would otherwise wait for a collection that frees almost nothing.
 const reclaimInterval = mib
 
-// nextReclaim is the total of allocated bytes from which Reclaim may collect again.
+// nextReclaim is the value that /gc/heap/allocs:bytes must reach before Reclaim collects again.
 var nextReclaim atomic.Uint64
 
 // Reclaim waits for one garbage collection if the process exceeds the Go memory limit, about once per

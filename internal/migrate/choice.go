@@ -61,7 +61,7 @@ func (m *Migration) Choose(own, other policy.Operation) *Choice {
 	}
 	ours, ownErr := c.key.get()
 	ownRank, otherRank := c.key.rank(ours), c.rival.rank(theirs)
-	// Err keeps only one of the errors, and either can show that the key exists.
+	// A failed read may still have found the key. Check both errors, because c.Err keeps only one.
 	c.Found = ownRank+otherRank > 0 || errors.Is(errors.Join(ownErr, otherErr), driver.ErrExists)
 	// Any entry but a matching record may be left over from a request that backed off, while the store that
 	// failed has the record.
