@@ -17,7 +17,7 @@ import (
 	"idemproxy/internal/store/memstore"
 )
 
-// A faultyStore calls hook before each operation, and fails if hook does.
+// A faultyStore calls hook before each Get, and fails if hook does.
 type faultyStore struct {
 	driver.Store
 	hook func() error
@@ -28,6 +28,12 @@ func (s *faultyStore) Get(ctx context.Context, id driver.ID) (driver.Entry, erro
 		return driver.Entry{}, err
 	}
 	return s.Store.Get(ctx, id)
+}
+
+type readOnlyStore struct{ driver.Store }
+
+func (readOnlyStore) Swap(context.Context, driver.ID, driver.Version, driver.Entry) (driver.Entry, bool, error) {
+	return driver.Entry{}, false, errors.New("read-only")
 }
 
 func healthy() error { return nil }
@@ -115,6 +121,15 @@ func (f *file) claim(op policy.Operation) dedup.Decision {
 		f.t.Cleanup(func() { _ = d.Claim.Release(context.Background()) }) // stops the renewals
 	}
 	return d
+}
+
+// recordRedirect records a 307 for the request, and returns the operation that follows it.
+func (f *file) recordRedirect() policy.Operation {
+	root, op := f.claim(f.op).Claim, f.op
+	op.Target, op.Fingerprint = "/next", policy.Fingerprint{9}
+	root.SetRedirect(op.Target)
+	must(f.t, root.Complete(f.t.Context(), &dedup.Record{Status: 307, Time: time.Now()}))
+	return op
 }
 
 func (f *file) state() driver.State {
@@ -344,13 +359,7 @@ func TestContinuingClaims(t *testing.T) {
 		f.rule.OnUnknownOutcome = policy.UnknownRelease
 		return f.claim(f.op)
 	}
-	hop := func(f *file) dedup.Decision {
-		root, op := f.claim(f.op).Claim, f.op
-		op.Target, op.Fingerprint = "/next", policy.Fingerprint{9}
-		root.SetRedirect(op.Target)
-		must(f.t, root.Complete(f.t.Context(), &dedup.Record{Status: 307, Time: time.Now()}))
-		return f.claim(op)
-	}
+	hop := func(f *file) dedup.Decision { return f.claim(f.recordRedirect()) }
 	resend := func(f *file) dedup.Decision {
 		f.rule.OnUnknownOutcome, f.op.Evidence = policy.UnknownResend, 1
 		f.put(entry{state: driver.Unknown})
@@ -390,9 +399,9 @@ func (f *file) beginLookup() (end func() dedup.Decision) {
 	f.op.Request = f.rule.Describe(selector.Request{Method: "POST", Target: "/pay", Body: []byte(`{"ref":"a"}`)})
 	f.put(entry{state: driver.Unknown})
 	choice, _ := f.locate()
-	u := f.claim(f.op).Unresolved
+	retry := f.claim(f.op)
 	return func() dedup.Decision {
-		d, _ := choice.Wrap(f.ledger).Recover(f.t.Context(), &f.rule, f.op, u, &dedup.Record{Status: 200, Time: time.Now()})
+		d, _ := choice.Wrap(f.ledger).Recover(f.t.Context(), &f.rule, *retry.Operation, retry.Unresolved, &dedup.Record{Status: 200, Time: time.Now()})
 		return d
 	}
 }
@@ -421,6 +430,20 @@ func TestRecoveryConsidersRemainingStore(t *testing.T) {
 	withFiles(t, "same store", func(t *testing.T, old, next *file) {
 		next.step.Other.Store, old.op = next.store, next.op
 		wantOutcome(t, next.beginLookup()(), "replayed")
+	})
+	withFiles(t, "fence fails", func(t *testing.T, old, next *file) {
+		old.put(entry{state: driver.Unknown})
+		next.step.Other.Store = readOnlyStore{old.store}
+		wantOutcome(t, next.beginLookup()(), "outcome_unknown")
+		if state := next.state(); state != driver.Unknown {
+			t.Errorf("got state %v in the new store, want an unknown outcome", state)
+		}
+	})
+	withFiles(t, "not for a hop", func(t *testing.T, old, next *file) {
+		next.op = next.recordRedirect()
+		end := next.beginLookup()
+		old.store.hook = down
+		wantOutcome(t, end(), "replayed")
 	})
 }
 
