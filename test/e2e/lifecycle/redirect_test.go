@@ -1,11 +1,13 @@
 package lifecycle
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/testenv"
 )
 
 // redirecting returns a handler that looks up the request's target in locations and responds with a
@@ -144,6 +146,34 @@ func TestRootOutlivesItsHop(t *testing.T) {
 		p.Send(t, withTarget(req, "/new")).WantReplayOf(t, first)
 		up.WantBodyExecutions(t, req.Body, 2)
 	})
+}
+
+// The claim finds the recorded redirect, and then a second read fails. The key is known to exist, so a route
+// that fails open must not forward the request.
+func TestFailedReadAfterRedirectDoesNotPassThrough(t *testing.T) {
+	t.Parallel()
+	for entry, c := range map[string]struct{ target, token string }{"hop": {"/pay/", "old"}, "challenge": {"/pay", "new"}} {
+		t.Run(entry, func(t *testing.T) {
+			t.Parallel()
+			store := harness.RedisStore(t)
+			shim := testenv.NewShim(testenv.FreeAddr(), store.Addr)
+			shim.OnRequest = func(request []byte) bool { return !bytes.Contains(request, []byte(".challenge.")) }
+			shim.OnReply = func(reply []byte) bool { return !bytes.Contains(reply, []byte("the receipt")) }
+			if err := shim.Listen(); err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(shim.Close)
+			up, p := harness.StartWithUpstream(t, store.Via(shim.Addr(), harness.StoreTimeout), addingSlash(harness.Text(201, "the receipt")),
+				"  - {name: payments, path: /, on_store_failure: pass-through}")
+			req := withToken(harness.Request{Key: harness.NewKey()}, "old")
+			p.Send(t, req).WantFresh(t, 307)
+			p.Send(t, withTarget(req, "/pay/")).WantFresh(t, 201)
+
+			retry := p.Send(t, withTarget(withToken(req, c.token), c.target))
+			up.WantExecutions(t, 2)
+			retry.WantRejected(t, 503, "store_unavailable")
+		})
+	}
 }
 
 func TestTokenRefreshAfterRedirect(t *testing.T) {

@@ -70,6 +70,30 @@ func TestEitherStoreIsDown(t *testing.T) {
 	}
 }
 
+// A large record takes a second read. If that read fails, the key is known to exist, even though the
+// other store's failure would let a new key pass through.
+func TestFailedReadOfLargeRecordDoesNotPassThrough(t *testing.T) {
+	const route = "  - {name: open, path: /open, on_store_failure: pass-through}"
+	harness.ForEachSharedStore(t, func(t *testing.T, next harness.Store) {
+		m, req := newMigration(t, harness.RedisStore(t), next, route, route), payment("/open")
+		m.SetHandler(harness.Text(201, string(harness.RandomBody(1, 256<<10))))
+		harness.Start(t, m.step1(t))
+		oldShim, nextShim := newShim(t, m.old.Store.Addr), newShim(t, next.Addr)
+		nextShim.OnReply = func(reply []byte) bool { return len(reply) < 16<<10 }
+		listen(t, oldShim)
+		listen(t, nextShim)
+		m.old.Store, m.next.Store = m.old.Store.Via(oldShim.Addr(), harness.StoreTimeout), next.Via(nextShim.Addr(), harness.StoreTimeout)
+		p := harness.Start(t, m.step2(t))
+		p.Send(t, req).WantFresh(t, 201)
+
+		oldShim.Refuse()
+		oldShim.Cut()
+		retry := p.Send(t, req)
+		m.WantExecutions(t, 1)
+		retry.WantRejected(t, 503, "store_unavailable")
+	})
+}
+
 func TestStaleReplicaAsOtherStore(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t, "--repl-diskless-sync-delay", "0")
