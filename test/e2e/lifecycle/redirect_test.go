@@ -157,8 +157,11 @@ func TestFailedReadAfterRedirectDoesNotPassThrough(t *testing.T) {
 			t.Parallel()
 			store := harness.RedisStore(t)
 			shim := testenv.NewShim(testenv.FreeAddr(), store.Addr)
-			shim.OnRequest = func(request []byte) bool { return !bytes.Contains(request, []byte(".challenge.")) }
-			shim.OnReply = func(reply []byte) bool { return !bytes.Contains(reply, []byte("the receipt")) }
+			if entry == "hop" { // its record is too small to be compressed
+				shim.OnReply = func(reply []byte) bool { return !bytes.Contains(reply, []byte("the receipt")) }
+			} else {
+				shim.OnRequest = func(request []byte) bool { return !bytes.Contains(request, []byte(".challenge.")) }
+			}
 			if err := shim.Listen(); err != nil {
 				t.Fatal(err)
 			}

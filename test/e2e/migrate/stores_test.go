@@ -91,6 +91,7 @@ func TestFailedReadOfLargeRecordDoesNotPassThrough(t *testing.T) {
 		retry := p.Send(t, req)
 		m.WantExecutions(t, 1)
 		retry.WantRejected(t, 503, "store_unavailable")
+		p.Send(t, payment("/open")).WantFresh(t, 201)
 	})
 }
 
