@@ -70,8 +70,8 @@ func TestEitherStoreIsDown(t *testing.T) {
 	}
 }
 
-// A large record takes a second read. If that read fails, the key is known to exist, even though the
-// other store's failure would let a new key pass through.
+// A large record takes a second read. If that read fails, the key is still known to exist, so a route that
+// fails open must not forward the request, even if the other store is down too.
 func TestFailedReadOfLargeRecordDoesNotPassThrough(t *testing.T) {
 	const route = "  - {name: open, path: /open, on_store_failure: pass-through}"
 	harness.ForEachSharedStore(t, func(t *testing.T, next harness.Store) {
