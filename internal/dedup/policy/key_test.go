@@ -147,7 +147,7 @@ func FuzzKey(f *testing.F) {
 	for _, seed := range []string{
 		"", "abc", `"abc"`, `"a\"b"`, `"a\\"`, `"a\`, `"`, `""`, `"a"b`, `"a b"`, "a b", "a\x00", "ä", "\xff\xfe",
 		`"\x"`, "\"\t\"", strings.Repeat("a", 16), strings.Repeat("a", 17), `"` + strings.Repeat(`\\`, 16) + `"`, `a"b"`,
-		"a\xc3", "\"\xc3\xa4\"", " a", `"a";p`,
+		"a\xc3", "\"\xc3\xa4\"", " a", `"a";p`, "NaN", `"null"`,
 	} {
 		f.Add(seed)
 	}
@@ -172,6 +172,10 @@ func FuzzKey(f *testing.F) {
 // referenceKey is a slow but simple key parser that uses a table of the allowed characters.
 func referenceKey(value string, limit int) (key string, ok bool) {
 	const printable = "!\"#$%&'()*+,-./0123456789:;<=>?@ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~"
+	placeholders := []string{"undefined", "null", "None", "nil", "<nil>", "NaN", "[object Object]", "00000000-0000-0000-0000-000000000000"}
+	if slices.Contains(placeholders, strings.Trim(value, `"`)) {
+		return "", false
+	}
 	if strings.HasPrefix(value, `"`) {
 		var parts []string
 		for rest := value[1:]; rest != `"`; rest = rest[len(parts[len(parts)-1]):] {
