@@ -99,7 +99,7 @@ func TestRedisFailures(t *testing.T) {
 		n.kubectl("scale", redis, "--replicas", "0")
 		n.kubectl("delete", "persistentvolumeclaim/data-idemproxy-redis-0")
 		n.kubectl("scale", redis, "--replicas", "1")
-		// The pod that started during the outage may not have written its first marker yet, and then has nothing to miss.
+		// A proxy detects data loss when its marker entry disappears. The newer pod may not have written one yet.
 		n.await("a proxy to report the loss", func() bool { return strings.Contains(n.proxyLogs("app=shop"), "store lost data") })
 		n.requireFlawless("shop", 0, func() {})
 	})
