@@ -56,7 +56,7 @@ type scenario struct {
 	// Front, if set, starts a server in front of the upstream at addr, and returns that server's URL.
 	Front func(addr string) string
 	// MayReject allows the proxy to reject payments with a retryable error during the attack.
-	// Otherwise, 99% of their first attempts must succeed.
+	// Otherwise, 99% of their first attempts must succeed, apart from those in payer.excused.
 	MayReject bool
 	// Finish, if set, is called after the payments that follow the load, while the clients keep paying.
 	Finish func()
@@ -120,8 +120,8 @@ func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
 	if r.failed > 0 {
 		t.Logf("the first payment that failed got %v", r.firstFailure)
 	}
-	if r.success() < 99 && !s.MayReject {
-		t.Errorf("%d of %d payments failed at the first attempt, want at most 1%%", r.failed, r.attempts)
+	if limit := r.attempts/100 + payer.excused.Load(); r.failed > limit && !s.MayReject {
+		t.Errorf("%d of %d payments failed at the first attempt, want at most %d", r.failed, r.attempts, limit)
 	}
 	if *write && r.peak == 0 {
 		t.Error("-write requires a cgroup")
@@ -191,6 +191,10 @@ type payer struct {
 	completed, failed atomic.Int64
 	firstFailure      atomic.Value
 	stop              func() (attempts, failed int64)
+	// excused counts the clients that were disconnected and succeeded at their first retry. A flood can
+	// keep the proxy from reading requests for 100 ms, after which all clients seem idle at once. No other
+	// failure is excused, because even a long lockout fails only one payment for each client.
+	excused atomic.Int64
 }
 
 func startPayer(t *testing.T, proxy *harness.Proxy, app *application, ca *harness.CA) *payer {
@@ -209,8 +213,11 @@ func startPayer(t *testing.T, proxy *harness.Proxy, app *application, ca *harnes
 	for _, client := range all {
 		clients.Go(func() {
 			defer client.CloseIdleConnections()
+			excuse := sync.OnceFunc(func() { p.excused.Add(1) })
 			for ctx.Err() == nil && !t.Failed() {
-				p.pay(client)
+				if p.pay(client) {
+					excuse()
+				}
 			}
 		})
 	}
@@ -230,8 +237,9 @@ func (p *payer) await(n int64) {
 	harness.Eventually(p.t, "making payments", func() bool { return p.completed.Load() >= n || p.t.Failed() })
 }
 
-// pay makes one payment. It fails the test unless the payment is executed exactly once.
-func (p *payer) pay(client *http.Client) {
+// pay makes one payment. It fails the test unless the payment is executed exactly once. It reports
+// whether the first attempt was disconnected and the second succeeded.
+func (p *payer) pay(client *http.Client) (reconnected bool) {
 	key, executions := harness.NewKey(), new(atomic.Int64)
 	p.app.executions.Store(key, executions)
 	deadline := time.Now().Add(3 * harness.Timeout)
@@ -239,18 +247,20 @@ func (p *payer) pay(client *http.Client) {
 		status, detail := p.send(client, key)
 		if status == http.StatusCreated && executions.Load() == 1 {
 			p.completed.Add(1)
-			return
+			return reconnected
 		}
 		if status == http.StatusCreated || strings.Contains(detail, "outcome_unknown") || time.Now().After(deadline) {
 			p.t.Errorf("a payment got %d %s after %d executions", status, detail, executions.Load())
-			return
+			return false
 		}
+		reconnected = attempt == 0 && status == 0 && !strings.Contains(detail, context.DeadlineExceeded.Error())
 		if attempt == 0 {
 			p.failed.Add(1)
 			p.firstFailure.CompareAndSwap(nil, fmt.Sprint(status, " ", detail))
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
+	return false
 }
 
 // send returns the status and body of one attempt, or 0 and the error. An attempt that takes more
