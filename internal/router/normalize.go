@@ -15,6 +15,7 @@ var normalizations = []func(string) string{
 	func(p string) string { return p },
 	resolveDots,
 	func(p string) string { return resolveDots(withoutAuthority(p)) },
+	withoutUserAndHost,
 	withoutParameters,
 	func(p string) string { return resolveDots(withoutParameters(p)) },
 	func(p string) string { return strings.TrimSuffix(p, "\n") }, // in many regular expression engines, $ matches before a trailing newline
@@ -103,6 +104,19 @@ func withoutAuthority(p string) string {
 	}
 	_, rest, _ = strings.Cut(rest, "/")
 	return "/" + rest
+}
+
+// withoutUserAndHost strips the start of //user@host/path, as url.parse does in Node.js. There, a
+// percent sign also ends the host, so //user@host%70ay becomes %70ay.
+func withoutUserAndHost(p string) string {
+	rest, ok := strings.CutPrefix(p, "//")
+	authority, _, _ := strings.Cut(rest, "/")
+	at := strings.LastIndexByte(authority, '@')
+	if !ok || at < 0 {
+		return p
+	}
+	host, _, _ := strings.Cut(authority[at:], "%")
+	return rest[at+len(host):]
 }
 
 // withoutFormat strips the extension of a cleaned path. Rails and older versions of Spring route

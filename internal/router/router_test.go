@@ -138,12 +138,12 @@ func TestMatchHost(t *testing.T) {
 }
 
 // A path with %2F is guarded if it matches an enforcing rule under either interpretation: %2F as a
-// separator, or as part of a segment.
+// separator, or as part of a segment. It can also become a separator only after normalization.
 func TestMatchEscapedSlash(t *testing.T) {
 	for _, other := range []policy.Rule{ruleFor("/", withMode(policy.ModeOff)), ruleFor("/"), ruleFor("/{rest...}")} {
 		wantMatches(t, []policy.Rule{other, ruleFor("/orders/{id}"), ruleFor("/payments")}, map[string][]string{
-			"/orders/{id}": {"POST /orders/1", "POST /orders/a%2Fb"},
-			"/payments":    {"POST /payments%2F", "POST /x%2F..%2Fpayments"},
+			"/orders/{id}": {"POST /orders/1", "POST /orders/a%2Fb", "POST /a%2Fb/../orders%2F1"},
+			"/payments":    {"POST /payments%2F", "POST /x%2F..%2Fpayments", "POST /a%2Fb/../payments%2F", "POST //a%2Fb/%2Fpayments", "POST /;a%2Fb/payments%2F"},
 		})
 	}
 }
