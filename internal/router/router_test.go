@@ -92,6 +92,7 @@ func TestRoutesMatchEverySpelling(t *testing.T) {
 			"POST /%2570ayments", // escapes are decoded only once, as an upstream would decode them
 		},
 	})
+	wantMatches(t, []policy.Rule{ruleFor("/épargne")}, map[string][]string{"/épargne": {"POST //u@x%C3%A9pargne", "POST //u@x%c3%a9pargne"}})
 	wantMatches(t, []policy.Rule{ruleFor("/{$}")}, map[string][]string{
 		"/{$}": {"POST /", "POST //", "POST /.", "POST /x/..", "POST http://api.example.com"},
 		"":     {"POST /x"},
@@ -138,7 +139,7 @@ func TestMatchHost(t *testing.T) {
 }
 
 // A path with %2F is guarded if it matches an enforcing rule under either interpretation: %2F as a
-// separator, or as part of a segment. It can also become a separator only after normalization.
+// separator, or as part of a segment. An application may also decode %2F after its server has normalized the path.
 func TestMatchEscapedSlash(t *testing.T) {
 	for _, other := range []policy.Rule{ruleFor("/", withMode(policy.ModeOff)), ruleFor("/"), ruleFor("/{rest...}")} {
 		wantMatches(t, []policy.Rule{other, ruleFor("/orders/{id}"), ruleFor("/payments")}, map[string][]string{
