@@ -191,9 +191,9 @@ type payer struct {
 	completed, failed atomic.Int64
 	firstFailure      atomic.Value
 	stop              func() (attempts, failed int64)
-	// excused counts the clients that were disconnected and succeeded at their first retry. A flood can
-	// keep the proxy from reading requests for 100 ms, after which all clients seem idle at once. No other
-	// failure is excused, because even a long lockout fails only one payment for each client.
+	// excused counts the clients that had a connection error other than a timeout, and succeeded at the first
+	// retry. A flood can delay the proxy's reads by 100 ms, so that it closes all of their connections as idle.
+	// No other failure is excused, because even a long lockout fails only one payment for each client.
 	excused atomic.Int64
 }
 
@@ -238,8 +238,8 @@ func (p *payer) await(n int64) {
 }
 
 // pay makes one payment. It fails the test unless the payment is executed exactly once. It reports
-// whether the first attempt was disconnected and the second succeeded.
-func (p *payer) pay(client *http.Client) (reconnected bool) {
+// whether the payment may count toward p.excused.
+func (p *payer) pay(client *http.Client) (excusable bool) {
 	key, executions := harness.NewKey(), new(atomic.Int64)
 	p.app.executions.Store(key, executions)
 	deadline := time.Now().Add(3 * harness.Timeout)
@@ -247,13 +247,13 @@ func (p *payer) pay(client *http.Client) (reconnected bool) {
 		status, detail := p.send(client, key)
 		if status == http.StatusCreated && executions.Load() == 1 {
 			p.completed.Add(1)
-			return reconnected
+			return excusable
 		}
 		if status == http.StatusCreated || strings.Contains(detail, "outcome_unknown") || time.Now().After(deadline) {
 			p.t.Errorf("a payment got %d %s after %d executions", status, detail, executions.Load())
 			return false
 		}
-		reconnected = attempt == 0 && status == 0 && !strings.Contains(detail, context.DeadlineExceeded.Error())
+		excusable = attempt == 0 && status == 0 && !strings.Contains(detail, context.DeadlineExceeded.Error())
 		if attempt == 0 {
 			p.failed.Add(1)
 			p.firstFailure.CompareAndSwap(nil, fmt.Sprint(status, " ", detail))
