@@ -106,8 +106,8 @@ func withoutAuthority(p string) string {
 	return "/" + rest
 }
 
-// withoutUserAndHost strips the start of //user@host/path, as url.parse does in Node.js. There, a
-// percent sign also ends the host, so //user@host%70ay becomes %70ay.
+// withoutUserAndHost strips the start of //user@host/path, as url.parse does in Node.js. That
+// function also ends the host at a percent sign, so //user@host%70ay has the path %70ay, which decodes to "pay".
 func withoutUserAndHost(p string) string {
 	rest, ok := strings.CutPrefix(p, "//")
 	authority, _, _ := strings.Cut(rest, "/")

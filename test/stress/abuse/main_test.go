@@ -56,7 +56,7 @@ type scenario struct {
 	// Front, if set, starts a server in front of the upstream at addr, and returns that server's URL.
 	Front func(addr string) string
 	// MayReject allows the proxy to reject payments with a retryable error during the attack.
-	// Otherwise, 99% of their first attempts must succeed, apart from those in payer.excused.
+	// Otherwise, 99% of their first attempts must succeed, not counting one connection error per client.
 	MayReject bool
 	// Finish, if set, is called after the payments that follow the load, while the clients keep paying.
 	Finish func()
@@ -191,9 +191,10 @@ type payer struct {
 	completed, failed atomic.Int64
 	firstFailure      atomic.Value
 	stop              func() (attempts, failed int64)
-	// excused counts the clients that had a connection error other than a timeout, and succeeded at the first
-	// retry. A flood can delay the proxy's reads by 100 ms, so that it closes all of their connections as idle.
-	// No other failure is excused, because even a long lockout fails only one payment for each client.
+	// excused counts the clients that recovered from a connection error with one retry. Such errors are
+	// expected in a flood: a proxy that is too busy to read for 100 ms mistakes its clients for idle.
+	// Timeouts and repeated failures are not excused, because a client retries until it succeeds, so even
+	// a long outage shows as only one failure per client.
 	excused atomic.Int64
 }
 
@@ -238,7 +239,7 @@ func (p *payer) await(n int64) {
 }
 
 // pay makes one payment. It fails the test unless the payment is executed exactly once. It reports
-// whether the payment may count toward p.excused.
+// whether the first attempt had a connection error other than a timeout, and the second succeeded.
 func (p *payer) pay(client *http.Client) (excusable bool) {
 	key, executions := harness.NewKey(), new(atomic.Int64)
 	p.app.executions.Store(key, executions)
