@@ -137,7 +137,8 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 
 			pay := s.newPayment()
 			pending := holder.SendAsync(pay.Request)
-			harness.Eventually(t, "a claim", func() bool { return len(other.ListKeys(t, "route=payments")) > 0 })
+			// A renewal shows that the holder has received the reply to its claim, and is connecting.
+			holder.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="renew"}`, 1)
 			resume := holder.Suspend()
 			harness.DecodeControl[harness.Object](t, other.ResolveNotExecuted(t, awaitUnknown(t, other), ""), 200, "")
 			first := other.Send(t, pay.Request).WantFresh(t, 201)
