@@ -70,7 +70,7 @@ tests:
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="overloaded"}', values: '0+1x60'}
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="identity_unavailable"}', values: '0+1x60'}
       - {series: 'idemproxy_rejects_total{job="p",instance="a",route="pay",reason="record_unreadable"}', values: '0+1x60'}
-      - {series: 'idemproxy_waits_total{job="p",instance="a",route="pay",result="queue_full"}', values: '0+1x60'}
+      - {series: 'idemproxy_waits_total{reason="duplicate",job="p",instance="a",route="pay",result="queue_full"}', values: '0+1x60'}
       - {series: 'idemproxy_config_last_reload_rejected{job="p",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_replay_auths_total{job="p",instance="a",route="pay",result="unavailable"}', values: '0+1x60'}
       - {series: 'idemproxy_jwks_fetches_total{job="p",instance="a",result="success"}', values: '0x60'}
@@ -104,7 +104,7 @@ tests:
       - {series: 'idemproxy_store_duration_seconds_bucket{job="slow",instance="a",op="claim",le="0.25"}', values: '0+1x60'}
       - {series: 'idemproxy_store_duration_seconds_bucket{job="slow",instance="a",op="claim",le="0.5"}', values: '0+60x60'}
       - {series: 'idemproxy_store_duration_seconds_bucket{job="slow",instance="a",op="claim",le="+Inf"}', values: '0+60x60'}
-      - {series: 'idemproxy_waits_total{job="queue",instance="a",result="queue_full"}', values: '0+1x60'}
+      - {series: 'idemproxy_waits_total{reason="duplicate",job="queue",instance="a",result="queue_full"}', values: '0+1x60'}
       - {series: 'idemproxy_buffered_bytes{job="buffers",instance="a"}', values: '81x60'}
       - {series: 'idemproxy_max_buffered_bytes{job="buffers",instance="a"}', values: '100x60'}
       - {series: 'idemproxy_rejects_total{job="shed",instance="a",reason="overloaded"}', values: '0+1x60'}
@@ -163,12 +163,12 @@ tests:
     input_series:
       - {series: 'idemproxy_store_failures_total{job="survived",instance="a",op="claim"}', values: '0x8 12x20'}
       - {series: 'idemproxy_store_duration_seconds_count{job="survived",instance="a",op="claim"}', values: '0x8 13x20'}
-      - {series: 'idemproxy_store_waits_total{job="survived",instance="a"}', values: '0x8 1x20'}
+      - {series: 'idemproxy_waits_total{reason="store",job="survived",instance="a"}', values: '0x8 1x20'}
       - {series: 'idemproxy_store_unavailable{job="survived",instance="a"}', values: '0x8 1 0x20'}
       - {series: 'idemproxy_rejects_total{job="survived",instance="a",reason="store_unavailable"}', values: '0x30'}
       - {series: 'idemproxy_store_failures_total{job="rejected",instance="a",op="claim"}', values: '0x8 12x20'}
       - {series: 'idemproxy_store_duration_seconds_count{job="rejected",instance="a",op="claim"}', values: '0x8 13x20'}
-      - {series: 'idemproxy_store_waits_total{job="rejected",instance="a"}', values: '0x8 1x20'}
+      - {series: 'idemproxy_waits_total{reason="store",job="rejected",instance="a"}', values: '0x8 1x20'}
       - {series: 'idemproxy_rejects_total{job="rejected",instance="a",reason="store_unavailable"}', values: '0x8 1x20'}
     promql_expr_test:
       - expr: 'sum by (alertname, job) (max_over_time(ALERTS{alertstate="firing"}[7m]))'

@@ -9,7 +9,7 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// simultaneous is the age of a claim up to which a duplicate counts as simultaneous. A later duplicate is taken for
+// simultaneous is the age of a request up to which a duplicate counts as simultaneous. A later duplicate is taken for
 // the retry of a client that timed out, because a disconnect doesn't always reach the proxy.
 const simultaneous = 5 * time.Second
 

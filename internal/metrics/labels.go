@@ -48,7 +48,23 @@ const (
 // the service's response is sent to the client.
 const ReasonReplayDenied = "replay_refused"
 
-// Values of the "result" label of idemproxy_waits_total.
+// Values of the "reason" label of idemproxy_waiting and idemproxy_waits_total.
+const (
+	WaitForDuplicate = "duplicate"
+	WaitForStore     = "store"
+	WaitForPause     = "pause"
+	WaitForUpstream  = "upstream"
+	WaitForBacklog   = "backlog"
+	WaitForRetry     = "retry"
+)
+
+// Values of the "result" label of idemproxy_waits_total, for every reason but WaitForDuplicate.
+const (
+	WaitResumed = "resumed" // the request continued
+	WaitGaveUp  = "gave_up" // the request was rejected, or its client disconnected
+)
+
+// Values of the "result" label of idemproxy_waits_total, for WaitForDuplicate.
 const (
 	// WaitReplayed means that the first request completed and its response was replayed.
 	WaitReplayed = "replayed"

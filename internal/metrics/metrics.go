@@ -15,12 +15,12 @@ import (
 // Metrics holds all collectors of a process, which their help texts describe. It is safe for concurrent
 // use, and recording an event takes tens of nanoseconds.
 type Metrics struct {
-	Buffered, MaxBuffered, ClientMemory, MaxClientMemory       prometheus.Gauge
-	KeySettingsMismatches, WaitingForUpstream, WaitingForStore prometheus.Gauge
-	EvictedKeys, DataLosses, StalledClients, StoreWaits        prometheus.Counter
-	FileReloadFailures, DroppedLogLines, UnmatchedKeys         prometheus.Counter
-	RecordSizes                                                prometheus.Observer
-	Reloads                                                    Counters // by ReloadOK, ReloadRejected, or ReloadUnchanged
+	Buffered, MaxBuffered, ClientMemory, MaxClientMemory prometheus.Gauge
+	KeySettingsMismatches                                prometheus.Gauge
+	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
+	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
+	RecordSizes                                          prometheus.Observer
+	Reloads                                              Counters // by ReloadOK, ReloadRejected, or ReloadUnchanged
 
 	registry                                *prometheus.Registry
 	notReady, storeDown, unacknowledgedLoss prometheus.Gauge
@@ -54,10 +54,7 @@ func New(version string) *Metrics {
 		MaxClientMemory: f.gauge("max_client_memory_bytes", "Limit on idemproxy_client_memory_bytes."),
 		StalledClients: f.counter("stalled_clients_disconnected_total",
 			"Idle connections and stalled requests that were closed to free memory."),
-		WaitingForUpstream: f.gauge("waiting_for_upstream", "Requests with a new key that are waiting, unclaimed, for the upstream to pass its probe."),
-		WaitingForStore:    f.gauge("waiting_for_store", "Guarded requests that are waiting to repeat a failed store call."),
-		StoreWaits:         f.counter("store_waits_total", "Guarded requests that have waited for the store after a failed call."),
-		notReady:           f.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0)."),
+		notReady: f.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0)."),
 		storeDown: f.gauge("store_unavailable",
 			"Whether the latest probe found the store to be down, full, or at risk of losing claims (1) or not (0)."),
 		usage: f.gaugeVec("store_usage_ratio",

@@ -126,14 +126,14 @@ func TestEvents(t *testing.T) {
 		},
 		"waiting": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.Waiting.Inc()
-				r.Waiting.Inc()
-				r.Waiting.Dec()
-				r.Waits.Inc(metrics.WaitReplayed)
+				r.Waiting(metrics.WaitForStore).Inc()
+				r.Waiting(metrics.WaitForStore).Inc()
+				r.Waiting(metrics.WaitForStore).Dec()
+				r.Waited(metrics.WaitForDuplicate, metrics.WaitReplayed)
 			},
 			map[string]float64{
-				"idemproxy_waiting{route=payments}":                     1,
-				"idemproxy_waits_total{result=replayed,route=payments}": 1,
+				"idemproxy_waiting{reason=store,route=payments}":                         1,
+				"idemproxy_waits_total{reason=duplicate,result=replayed,route=payments}": 1,
 			},
 		},
 		"store": {

@@ -16,11 +16,10 @@ type Route struct {
 	PassedThrough, LostLeases, ClientsGone  prometheus.Counter
 	Recovered, Resends, MissingOperationIDs prometheus.Counter
 	RecordedErrors, ReplayedErrors          prometheus.Counter
-	InFlight, Waiting, Unrecorded           prometheus.Gauge
+	InFlight, Unrecorded                    prometheus.Gauge
 
 	UnknownOutcomes               Counters // by one of Causes
 	ReplayAuths                   Counters // by a Replay constant
-	Waits                         Counters // by a Wait constant
 	Bypasses                      Counters // by a Bypass constant
 	Reconciliations, LookupChecks Counters // by a Lookup constant
 	UnusableReferences            Counters // by a Reference constant
@@ -31,6 +30,7 @@ type Route struct {
 	forwardsUnknown    prometheus.Gauge
 	upstream           prometheus.Observer
 	conflicts, rejects Counters
+	waits              labelSet[wait]
 	would              func() Counters
 }
 
@@ -45,11 +45,37 @@ func (o outcome) observe(overhead time.Duration) {
 	o.overhead.Observe(overhead.Seconds())
 }
 
+// wait holds the metrics of one reason to wait.
+type wait struct {
+	current prometheus.Gauge
+	results Counters
+}
+
+func newWaits(f factory) labelSet[wait] {
+	return newLabelSet(func(reason string) wait {
+		results := []string{WaitResumed, WaitGaveUp}
+		if reason == WaitForDuplicate {
+			results = []string{WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull}
+		}
+		f := factory{f.registry, prometheus.Labels{"route": f.labels["route"], "reason": reason}}
+		return wait{
+			f.gauge("waiting", "Requests that are currently waiting, by reason."),
+			f.counters("waits_total", "Finished requests that had to wait, counted once for each reason.", "result", results...),
+		}
+	}, WaitForDuplicate, WaitForStore, WaitForPause, WaitForUpstream, WaitForBacklog, WaitForRetry)
+}
+
+// Waiting returns the gauge of the requests that wait for reason, which is a WaitFor constant.
+func (r *Route) Waiting(reason string) prometheus.Gauge { return r.waits.get(reason).current }
+
+// Waited counts a request that has waited for reason, with a result such as WaitResumed.
+func (r *Route) Waited(reason, result string) { r.waits.get(reason).results.Inc(result) }
+
 // newRoute returns the metrics of the route that f's label names.
 func newRoute(f factory) *Route {
 	requests := f.counterVec("requests_total", "Requests by route and outcome.", "outcome")
 	overhead := f.histogram("overhead_seconds",
-		"Latency added by the proxy and its store before the response to a guarded request starts, in seconds. Excludes upstream latency and the time spent transferring bodies or waiting for an in-progress request.",
+		"Latency added by the proxy and its store before the response to a guarded request starts, in seconds. Excludes upstream latency and the time spent transferring bodies or waiting.",
 		[]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1}, "outcome")
 	outcomeOf := func(value string) outcome {
 		return outcome{requests.WithLabelValues(value), overhead.WithLabelValues(value)}
@@ -61,7 +87,6 @@ func newRoute(f factory) *Route {
 		PassedThrough: requests.WithLabelValues(outcomePassedThrough),
 
 		InFlight: f.gauge("in_flight", "Requests currently being served."),
-		Waiting:  f.gauge("waiting", "Requests currently waiting for an in-progress request with the same key."),
 		Unrecorded: f.gauge("unrecorded",
 			"Responses and other results held in memory until this instance can write them to the store."),
 		upstream: f.histogram("upstream_duration_seconds",
@@ -89,9 +114,7 @@ func newRoute(f factory) *Route {
 		ReplayAuths: f.counters("replay_auths_total",
 			"Permission checks made before a replay (replay_auth), by route and result.",
 			"result", ReplayAllowed, ReplayDenied, ReplayUnavailable),
-		Waits: f.counters("waits_total",
-			"Requests that had to wait for an in-progress request with the same key, by result.",
-			"result", WaitReplayed, WaitTookOver, WaitRejected, WaitTimedOut, WaitClientGone, WaitDrained, WaitQueueFull),
+		waits: newWaits(f),
 		Reconciliations: f.counters("reconciliations_total",
 			"Lookups that retries made to recover a lost response, by route and result.",
 			"result", LookupFound, LookupAbsent, LookupNotDone, LookupInconclusive),

@@ -79,7 +79,7 @@ func (c Counts) with(family, labelValue string, metric *dto.Metric) Counts {
 	case "idemproxy_in_flight":
 		c.InFlight = value
 	case "idemproxy_waiting":
-		c.Waiting = value
+		c.Waiting += value
 	case "idemproxy_requests_total":
 		count(&c.Requests)
 	case "idemproxy_replayed_errors_total":

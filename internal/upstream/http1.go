@@ -82,7 +82,7 @@ func closeBody(req *http.Request) {
 
 // connect opens a new connection within the connect timeout.
 func (h *http1) connect(ctx context.Context) (*conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, h.upstream.config.ConnectTimeout)
+	ctx, cancel := h.upstream.withConnectTimeout(ctx)
 	defer cancel()
 	var raw net.Conn
 	err := redial(ctx, func() (retry bool, err error) {
@@ -115,6 +115,13 @@ func (h *http1) get(client *clientConn) *conn {
 		_ = c.Close()
 		h.failed()
 	}
+}
+
+// hasIdle reports whether the pool has a connection that any client could use.
+func (h *http1) hasIdle() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(h.idle, func(c *conn) bool { return !c.pinned && time.Until(c.retireAt) > 0 && isQuiet(c.Conn) })
 }
 
 // pop removes and returns an idle connection. It prefers a connection pinned to the given client

@@ -36,7 +36,7 @@ func (c *http2Conn) abort() {
 // until the server's HTTP/2 preface arrives. A successful TCP connect is not enough: a server that
 // is shutting down also accepts connections, as does the port forwarder of a stopped container.
 func (h *http2) connect(ctx context.Context) (c *http2Conn, err error) {
-	ctx, cancel := context.WithTimeout(ctx, h.upstream.config.ConnectTimeout)
+	ctx, cancel := h.upstream.withConnectTimeout(ctx)
 	defer cancel()
 	err = redial(ctx, func() (retry bool, err error) {
 		c, retry, err = h.connectOnce(ctx)

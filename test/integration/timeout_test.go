@@ -101,7 +101,7 @@ func checkRetryWaits(t *testing.T, p *harness.Proxy, g *harness.Gate, req harnes
 	p.AwaitMetricAtLeast(t, claimUpdates, 1)
 	retry := p.SendAsync(req)
 	harness.Eventually(t, "the retry to wait or end", func() bool {
-		return len(retry) > 0 || p.Metric(t, `idemproxy_waiting{route="payments"}`) > 0
+		return len(retry) > 0 || p.Metric(t, `idemproxy_waiting{reason="duplicate",route="payments"}`) > 0
 	})
 	g.Open()
 	wantReplayed(t, retry.Wait(t))

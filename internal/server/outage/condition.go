@@ -32,6 +32,9 @@ func (d *Detector) Conditions() []health.Condition {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var outage, probe health.Condition
+	if o := d.connect.Load(); o != nil {
+		outage = health.Condition{Code: "upstream_down", Since: o.since, Detail: "the upstream accepts no connections or is still starting, so new keys wait and stay free"}
+	}
 	for _, h := range d.hosts {
 		if !d.mayBeGenuine(h) {
 			continue

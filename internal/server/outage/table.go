@@ -1,6 +1,7 @@
 package outage
 
 import (
+	"cmp"
 	"hash/maphash"
 	"strings"
 	"sync/atomic"
@@ -51,6 +52,12 @@ func (s *servedSet) get(name string) *upstream.Target {
 		return t
 	}
 	return nil
+}
+
+// nearest returns the target of the latest success on t's host, or else on any host, because a client may have
+// made up t. If no request has succeeded, it returns t.
+func (s *servedSet) nearest(t upstream.Target) upstream.Target {
+	return *cmp.Or(s.get(t.Host), s.latest.Load(), &t)
 }
 
 func (s *servedSet) has(name string) bool { return s.get(name) != nil }

@@ -89,6 +89,12 @@ type Inspector interface {
 	Inspect(ctx context.Context) (settings, warnings []string, err error)
 }
 
+// A Sharder is a Store whose entries are spread over servers that fail independently.
+type Sharder interface {
+	// Shard names the server that holds id, or returns "" if that is unknown. It does not block.
+	Shard(id ID) string
+}
+
 // A Meter is a Store that knows how close it is to being full.
 type Meter interface {
 	// Usage returns the usage of each of the store's limits. It makes no network calls.

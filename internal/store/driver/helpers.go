@@ -86,3 +86,11 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 		return true
 	}
 }
+
+// ShardOf returns the result of s's Sharder, or "" if it has none.
+func ShardOf(s Store, id ID) string {
+	if sharder, ok := s.(Sharder); ok {
+		return sharder.Shard(id)
+	}
+	return ""
+}

@@ -47,6 +47,17 @@ func (s *Store) masterOf(ctx context.Context, id driver.ID) (*redis.Client, erro
 	return client.(*redis.Client), nil
 }
 
+// Shard implements driver.Sharder.
+func (s *Store) Shard(id driver.ID) string {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel() // use the cached slot map, and fail if there is none
+	master, err := s.masterOf(ctx, id)
+	if err != nil {
+		return ""
+	}
+	return master.Options().Addr
+}
+
 // masters returns a client for each master, keyed by address.
 func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 	if single, ok := s.client().(*redis.Client); ok {

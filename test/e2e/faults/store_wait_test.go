@@ -47,7 +47,7 @@ func TestRetryWaitsForStore(t *testing.T) {
 	restore(t, shim)
 	retry.Wait(t).WantReplayOf(t, first)
 	up.WantExecutions(t, 1)
-	p.AwaitMetrics(t, map[string]float64{"store_waits_total": 1, "waiting_for_store": 0})
+	p.AwaitMetrics(t, map[string]float64{`waits_total{reason="store",result="resumed",route="payments"}`: 1, `waiting{reason="store",route="payments"}`: 0})
 }
 
 // The store has applied the claim, so the next try finds the key in progress.
@@ -71,11 +71,10 @@ func TestRequestsThatDoNotWaitForStore(t *testing.T) {
 	// This one could outwait the record of its first click.
 	p.Send(t, harness.Request{Target: "/click", Header: harness.AccountHeader()}).WantRejected(t, 503, "store_unavailable")
 
-	waits := p.Metric(t, "idemproxy_store_waits_total")
 	abandoned := p.Open(t, harness.Request{Key: harness.NewKey()})
-	p.AwaitStoreWaits(t, waits+1)
+	p.AwaitWaitingFor(t, "store", 1)
 	drained := p.SendAsync(harness.Request{Key: harness.NewKey()})
-	p.AwaitStoreWaits(t, waits+2)
+	p.AwaitWaitingFor(t, "store", 2)
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable") // exceeds a quarter of max_concurrent
 
 	abandoned.Close()
@@ -129,7 +128,7 @@ func TestKeysThatWaitedForStoreWaitForService(t *testing.T) {
 	}
 	p.AwaitLog(t, "upstream is down")
 	restore(t, shim)
-	p.AwaitMetrics(t, map[string]float64{"waiting_for_upstream": keys})
+	p.AwaitMetrics(t, map[string]float64{`waiting{reason="upstream",route="payments"}`: keys})
 	connected.Store(true)
 	for _, d := range waiting {
 		d.Wait(t).WantFresh(t, 201)

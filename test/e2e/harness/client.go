@@ -234,11 +234,11 @@ func H2CClient(t *testing.T) *http.Client {
 // for the original request to finish.
 func (p *Proxy) StartWaiters(t *testing.T, n int, r Request) []Pending {
 	t.Helper()
-	before := p.Metric(t, `idemproxy_waiting{route="payments"}`)
+	before := p.Metric(t, `idemproxy_waiting{reason="duplicate",route="payments"}`)
 	var all []Pending
 	for range n {
 		all = append(all, p.SendAsync(r))
 	}
-	p.AwaitMetricAtLeast(t, `waiting{route="payments"}`, before+float64(n))
+	p.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, before+float64(n))
 	return all
 }

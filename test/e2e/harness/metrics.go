@@ -94,3 +94,32 @@ func (p *Proxy) AwaitObserved(t *testing.T, outcome string, n float64) {
 	t.Helper()
 	p.AwaitMetrics(t, map[string]float64{`would_total{outcome="` + outcome + `",route="payments"}`: n})
 }
+
+// Waiting returns the number of requests, on all routes, that are waiting for the given reason.
+func (p *Proxy) Waiting(t *testing.T, reason string) float64 {
+	t.Helper()
+	return p.sumMetrics(t, `idemproxy_waiting{reason="`+reason+`"`)
+}
+
+// Waits returns the number of finished requests, on all routes, that have waited for the given reason.
+func (p *Proxy) Waits(t *testing.T, reason string) float64 {
+	t.Helper()
+	return p.sumMetrics(t, `idemproxy_waits_total{reason="`+reason+`"`)
+}
+
+// AwaitWaitingFor waits until at least n requests are waiting for the given reason.
+func (p *Proxy) AwaitWaitingFor(t *testing.T, reason string, n float64) {
+	t.Helper()
+	Eventually(t, "requests waiting with reason "+reason, func() bool { return p.Waiting(t, reason) >= n })
+}
+
+// sumMetrics returns the sum of the series that begin with prefix.
+func (p *Proxy) sumMetrics(t *testing.T, prefix string) (sum float64) {
+	t.Helper()
+	for series, value := range p.Metrics(t) {
+		if strings.HasPrefix(series, prefix) {
+			sum += value
+		}
+	}
+	return sum
+}

@@ -73,5 +73,5 @@ func RideOut(t *testing.T, s Store, disrupt func(*Proxy)) {
 // AwaitStoreWaits waits until at least n requests have begun to wait for the store.
 func (p *Proxy) AwaitStoreWaits(t *testing.T, n float64) {
 	t.Helper()
-	p.AwaitMetricAtLeast(t, "store_waits_total", n)
+	Eventually(t, "waits for the store", func() bool { return p.Waits(t, "store")+p.Waiting(t, "store") >= n })
 }

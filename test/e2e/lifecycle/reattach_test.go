@@ -46,7 +46,7 @@ func TestRetryReattachesAfterDisconnect(t *testing.T) {
 		g.AwaitArrival(t)
 		for _, p := range instances {
 			p.Send(t, req).WantRejected(t, 409, "in_progress")
-			p.AwaitMetrics(t, map[string]float64{renewalSeries: 0, `waits_total{result="timed_out",route="payments"}`: 0})
+			p.AwaitMetrics(t, map[string]float64{renewalSeries: 0, `waits_total{reason="duplicate",result="timed_out",route="payments"}`: 0})
 		}
 
 		conn.Close()
@@ -80,7 +80,7 @@ func TestRetryReattachesAfterStreamReset(t *testing.T) {
 	client.Abandon(t, 1, req, g)
 	p.AwaitMetricAtLeast(t, renewalSeries, 1)
 	client.Post(t, 3, "/pay", req.Key, req.Body, true)
-	p.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 1)
+	p.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, 1)
 	g.Open()
 	for {
 		frame, err := client.ReadFrame()

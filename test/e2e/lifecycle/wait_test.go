@@ -17,9 +17,9 @@ import (
 // still waiting or holding buffer memory.
 func wantWaitResults(t *testing.T, p *harness.Proxy, results map[string]float64) {
 	t.Helper()
-	want := map[string]float64{`waiting{route="payments"}`: 0, "buffered_bytes": 0}
+	want := map[string]float64{`waiting{reason="duplicate",route="payments"}`: 0, "buffered_bytes": 0}
 	for result, n := range results {
-		want[`waits_total{result="`+result+`",route="payments"}`] = n
+		want[`waits_total{reason="duplicate",result="`+result+`",route="payments"}`] = n
 	}
 	p.AwaitMetrics(t, want)
 }
@@ -218,11 +218,11 @@ func TestWaitersDisconnectOrTimeOut(t *testing.T) {
 		c := p.Open(t, req)
 		clients = append(clients, c)
 	}
-	p.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 5)
+	p.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, 5)
 	for _, c := range clients {
 		c.Close()
 	}
-	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 0, `waits_total{result="client_gone",route="payments"}`: 5})
+	p.AwaitMetrics(t, map[string]float64{`waiting{reason="duplicate",route="payments"}`: 0, `waits_total{reason="duplicate",result="client_gone",route="payments"}`: 5})
 
 	slow := harness.Request{Target: "/impatient", Key: harness.NewKey(), Body: "x"}
 	second := p.SendAsync(slow)
@@ -232,7 +232,7 @@ func TestWaitersDisconnectOrTimeOut(t *testing.T) {
 	if res.Get("Retry-After") != "1" || res.Get("X-Should-Retry") != "true" {
 		t.Errorf("got\n%s\nwant Retry-After: 1 and X-Should-Retry: true", res)
 	}
-	p.AwaitMetrics(t, map[string]float64{`waits_total{result="timed_out",route="impatient"}`: 1})
+	p.AwaitMetrics(t, map[string]float64{`waits_total{reason="duplicate",result="timed_out",route="impatient"}`: 1})
 
 	g.Open()
 	owner.Wait(t)
@@ -436,7 +436,7 @@ func TestWaitersOverHTTP2(t *testing.T) {
 	owner := send()
 	g.AwaitArrival(t)
 	waiter := send()
-	p.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 1)
+	p.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	canceledReq, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+p.Addr+"/pay", strings.NewReader("x"))
 	if err != nil {
@@ -445,12 +445,12 @@ func TestWaitersOverHTTP2(t *testing.T) {
 	canceledReq.Header.Set("Idempotency-Key", key)
 	errc := make(chan error, 1)
 	go func() { _, err := client.Do(canceledReq); errc <- err }()
-	p.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 2)
+	p.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, 2)
 	cancel()
 	if err := harness.Receive(t, "the canceled request to return", errc); err == nil {
 		t.Error("canceled request got a response, want an error")
 	}
-	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 1, `waits_total{result="client_gone",route="payments"}`: 1})
+	p.AwaitMetrics(t, map[string]float64{`waiting{reason="duplicate",route="payments"}`: 1, `waits_total{reason="duplicate",result="client_gone",route="payments"}`: 1})
 	g.Open()
 	if res := harness.Receive(t, "response", owner); res.StatusCode != 201 || res.Header.Get("X-Idempotent-Replay") != "" {
 		t.Errorf("original request: got %v, want a fresh 201", res)

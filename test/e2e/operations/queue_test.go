@@ -160,7 +160,7 @@ func TestWaiterDoesNotExecuteDuringPause(t *testing.T) {
 	g.AwaitArrival(t)
 	beginPause(t, p)
 	second := p.SendAsync(req)
-	p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 1})
+	p.AwaitMetrics(t, map[string]float64{`waiting{reason="duplicate",route="payments"}`: 1})
 	up.SetHandler(harness.Created)
 	g.Open()
 	first.Wait(t).WantFresh(t, 429)

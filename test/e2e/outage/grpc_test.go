@@ -97,7 +97,7 @@ func TestProbePassesAgainstGRPCOverTLS(t *testing.T) {
 	}
 	s.AwaitLog(t, "upstream is down")
 	waiting := s.call(t, "Pay")
-	s.AwaitMetrics(t, map[string]float64{"waiting_for_upstream": 1})
+	s.AwaitWaitingFor(t, "upstream", 1)
 	s.serve(t)
 	s.wantSuccess(t, waiting)
 	if got := s.executions.Load(); got != 3 {

@@ -155,7 +155,7 @@ func (s *service) awaitCrash(t *testing.T) {
 
 func (s *service) awaitWaiting(t *testing.T, n float64) {
 	t.Helper()
-	s.AwaitMetrics(t, map[string]float64{"waiting_for_upstream": n})
+	harness.Eventually(t, "the number of keys that wait for the upstream", func() bool { return s.Waiting(t, "upstream") == n })
 }
 
 // wantFirstError checks that res is the gateway's own 502.

@@ -33,7 +33,7 @@ func TestDuplicatesLeaveHalfOfQueueToNewKeys(t *testing.T) {
 			s.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="renew"}`, 1)
 			duplicates := s.StartWaiters(t, share.requests, req)
 			s.Send(t, req).WantRejected(t, 503, "in_progress")
-			s.AwaitMetrics(t, map[string]float64{`waits_total{result="queue_full",route="payments"}`: 1})
+			s.AwaitMetrics(t, map[string]float64{`waits_total{reason="duplicate",result="queue_full",route="payments"}`: 1})
 
 			// The pause doesn't respond while the first request is running.
 			go harness.RoundTrip(s.ControlAddr, harness.Request{

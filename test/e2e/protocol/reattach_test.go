@@ -35,7 +35,7 @@ func TestGRPCRetryReattachesAfterCancel(t *testing.T) {
 	go func() {
 		retried <- conn.Invoke(keyed, "/shop.Till/Pay", wrapperspb.String("slow"), &reply, grpc.Trailer(&trailer))
 	}()
-	p.AwaitMetricAtLeast(t, `waiting{route="pay"}`, 1)
+	p.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="pay"}`, 1)
 	close(shop.release)
 	if err := harness.Receive(t, "the retry", retried); err != nil || reply.Value != "slow 1" || !slices.Equal(trailer.Get("x-tail"), []string{"1"}) {
 		t.Errorf("got %q, trailers %v and error %v, want the result of the first call", reply.Value, trailer, err)

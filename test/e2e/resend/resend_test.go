@@ -62,7 +62,7 @@ func TestWaitingDuplicatesWaitForTheResend(t *testing.T) {
 		lost.Open()
 		first.Wait(t).WantFresh(t, 504)
 		resent.AwaitArrival(t)
-		p.AwaitMetrics(t, map[string]float64{`waiting{route="payments"}`: 4})
+		p.AwaitMetrics(t, map[string]float64{`waiting{reason="duplicate",route="payments"}`: 4})
 		resent.Open()
 		for _, duplicate := range duplicates {
 			if res := duplicate.Wait(t); res.Status != 201 {

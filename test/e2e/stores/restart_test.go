@@ -18,7 +18,7 @@ func TestStoreRestartFailsNothing(t *testing.T) {
 		harness.RideOut(t, s.Via(s.Addr, harness.DefaultTimeout), func(p *harness.Proxy) {
 			srv.Kill()
 			time.Sleep(downtime)
-			p.AwaitMetricAtLeast(t, "waiting_for_store", 1)
+			p.AwaitWaitingFor(t, "store", 1)
 			srv.Restart()
 		})
 	})

@@ -29,7 +29,7 @@ func TestFollowersJoinLargeResponse(t *testing.T) {
 				other := req
 				other.Body = "x"
 				reused := b.SendAsync(other)
-				b.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 1)
+				b.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, 1)
 				gates[n-1].Open()
 				for _, res := range all {
 					if got, err := io.ReadAll(res.Body); err != nil || sha256.Sum256(got) != sha256.Sum256(harness.RandomBody(n, size)) {

@@ -88,7 +88,7 @@ func (e *endpoint) wantHandled(t *testing.T, want int32) {
 // awaitNoWaiters waits until no duplicate is waiting for its first attempt.
 func (e *endpoint) awaitNoWaiters(t *testing.T) {
 	t.Helper()
-	e.AwaitMetrics(t, map[string]float64{`waiting{route="` + e.sender.route + `"}`: 0})
+	e.AwaitMetrics(t, map[string]float64{`waiting{reason="duplicate",route="` + e.sender.route + `"}`: 0})
 }
 
 // startWaiter calls send, and returns once the delivery is waiting for an earlier attempt. It also
@@ -96,12 +96,12 @@ func (e *endpoint) awaitNoWaiters(t *testing.T) {
 func (e *endpoint) startWaiter(t *testing.T, send func()) {
 	t.Helper()
 	route := `route="` + e.sender.route + `"}`
-	timeouts := `idemproxy_waits_total{result="timed_out",` + route
+	timeouts := `idemproxy_waits_total{reason="duplicate",result="timed_out",` + route
 	before := e.Metric(t, timeouts)
 	send()
 	harness.Eventually(t, "the delivery to wait", func() bool {
 		metrics := e.Metrics(t)
-		return metrics["idemproxy_waiting{"+route] == 1 || metrics[timeouts] > before
+		return metrics[`idemproxy_waiting{reason="duplicate",`+route] == 1 || metrics[timeouts] > before
 	})
 }
 

@@ -173,7 +173,7 @@ func onTimeout(t *testing.T, command string) string {
 	g.AwaitArrival(t)
 	var isWaiting, wasRejected bool
 	harness.Eventually(t, "the client to retry or exit", func() bool {
-		isWaiting = c.Metric(t, `idemproxy_waiting{route="all"}`) > 0
+		isWaiting = c.Metric(t, `idemproxy_waiting{reason="duplicate",route="all"}`) > 0
 		wasRejected = strings.Contains(c.Log.String(), `"in_progress"`)
 		return isWaiting || wasRejected || len(results) > 0
 	})

@@ -64,7 +64,7 @@ func TestGRPCDeadline(t *testing.T) {
 	c.command = "TIMEOUT_SECONDS=60 go run grpc.go"
 	retry := c.send(t, "a-key", "tea")
 	harness.Eventually(t, "the retry to wait or end", func() bool {
-		return len(retry) > 0 || c.Metric(t, `idemproxy_waiting{route="all"}`) > 0
+		return len(retry) > 0 || c.Metric(t, `idemproxy_waiting{reason="duplicate",route="all"}`) > 0
 	})
 	close(s.finish)
 	if got := harness.Receive(t, "output of the retry", retry); !slices.Equal(got, []string{"200 true"}) {

@@ -20,7 +20,9 @@ func TestClaimsAreRespected(t *testing.T) {
 		req = request("/wait")
 		running, gate = p.begin(t, p.writer, req)
 		waiting := p.reader.SendAsync(req)
-		p.reader.AwaitMetricAtLeast(t, `waiting{route="waiting"}`, 1)
+		harness.Eventually(t, "a waiting duplicate", func() bool { // the previous version has no reason label
+			return p.reader.Waiting(t, "duplicate")+p.reader.Metric(t, `idemproxy_waiting{route="waiting"}`) > 0
+		})
 		gate.Open()
 		waiting.Wait(t).WantReplayOf(t, running.Wait(t).WantFresh(t, 201))
 		p.up.WantExecutions(t, 2)

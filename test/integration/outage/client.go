@@ -25,7 +25,7 @@ const (
 	probeTimeout = 10 * time.Second
 )
 
-var waitingMetric = regexp.MustCompile(`(?m)^idemproxy_waiting_for_upstream (\d+)$`)
+var waitingMetric = regexp.MustCompile(`(?m)^idemproxy_waiting\{reason="upstream".*\} (\d+)$`)
 
 // A Client sends operations through the proxy, each with its own key and the form body "item=NAME". It retries
 // until it gets a success, a replayed error, or "X-Should-Retry: false". Only the test's goroutine may use it.
@@ -126,8 +126,9 @@ func (c *Client) waiting() (n int) {
 	}
 	defer res.Body.Close()
 	text, _ := io.ReadAll(res.Body)
-	if m := waitingMetric.FindSubmatch(text); m != nil {
-		n, _ = strconv.Atoi(string(m[1]))
+	for _, m := range waitingMetric.FindAllSubmatch(text, -1) {
+		onRoute, _ := strconv.Atoi(string(m[1]))
+		n += onRoute
 	}
 	return n
 }
