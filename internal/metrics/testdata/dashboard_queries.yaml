@@ -102,15 +102,9 @@ groups:
   - record: panel_29_0
     expr: "sum by (route) (idemproxy_in_flight{job=~\".*\",route=~\".*\"})"
   - record: panel_30_0
-    expr: "sum by (route) (idemproxy_waiting{job=~\".*\",route=~\".*\"})"
-  - record: panel_30_1
-    expr: "sum(idemproxy_waiting_for_upstream{job=~\".*\"})"
-  - record: panel_30_2
-    expr: "sum(idemproxy_waiting_for_store{job=~\".*\"})"
+    expr: "sum by (reason) (idemproxy_waiting{job=~\".*\",route=~\".*\"})"
   - record: panel_31_0
-    expr: "sum by (route, result) (rate(idemproxy_waits_total{job=~\".*\",route=~\".*\"}[5m]))"
-  - record: panel_31_1
-    expr: "sum(rate(idemproxy_store_waits_total{job=~\".*\"}[5m]))"
+    expr: "sum by (reason, result) (rate(idemproxy_waits_total{job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_32_0
     expr: "idemproxy_buffered_bytes{job=~\".*\"}"
   - record: panel_32_1

@@ -117,7 +117,7 @@ groups:
         expr: |
           sum by (job, instance) (sum by (job, instance, op) (rate(idemproxy_store_failures_total{op=~"claim|get"}[2m]))
             > 0.5 * sum by (job, instance, op) (rate(idemproxy_store_duration_seconds_count{op=~"claim|get"}[2m])))
-            unless (sum by (job, instance) (rate(idemproxy_store_waits_total[2m])) > 0
+            unless (sum by (job, instance) (rate(idemproxy_waits_total{reason="store"}[2m])) > 0
               unless sum by (job, instance) (rate(idemproxy_rejects_total{reason="store_unavailable"}[2m])) > 0)
             or max by (job, instance) (idemproxy_store_unavailable) == 1
             or sum by (job, instance) (idemproxy_unrecorded) > 0
@@ -197,7 +197,7 @@ groups:
         expr: |
           sum by (job, route, reason) (rate(idemproxy_conflicts_total{reason!="outcome_unknown"}[15m]))
             / ignoring (reason) group_left sum by (job, route) (rate(idemproxy_requests_total[15m])) > 0.05
-            or label_replace(sum by (job, route) (rate(idemproxy_waits_total{result="queue_full"}[5m])) > 0, "reason", "in_progress", "", "")
+            or label_replace(sum by (job, route) (rate(idemproxy_waits_total{reason="duplicate",result="queue_full"}[5m])) > 0, "reason", "in_progress", "", "")
         for: 15m
         labels: {severity: warning}
         annotations:
