@@ -138,11 +138,14 @@ func (c *Client) waiting() (n int) {
 func (c *Client) WantFailedAtMost(t *testing.T, limit int, executions func(item string) int) {
 	t.Helper()
 	c.running.Wait()
-	var failed, duplicated int
+	var failed, lost, duplicated int
 	for _, op := range c.operations {
 		n := executions(op.item)
 		if n == 0 || !op.succeeded {
 			failed++
+		}
+		if n == 0 {
+			lost++
 		}
 		if n > 1 {
 			duplicated++
@@ -151,7 +154,7 @@ func (c *Client) WantFailedAtMost(t *testing.T, limit int, executions func(item 
 			t.Errorf("%s succeeded for the client, but the service has no record of it", op.item)
 		}
 	}
-	t.Logf("of %d operations, %d failed and %d were duplicated", len(c.operations), failed, duplicated)
+	t.Logf("of %d operations, %d failed (%d never ran) and %d were duplicated", len(c.operations), failed, lost, duplicated)
 	if failed > limit || duplicated > 0 {
 		t.Errorf("want at most %d failed and none duplicated", limit)
 	}

@@ -24,8 +24,9 @@ func python(args ...string) *exec.Cmd {
 
 // A shop is testdata/shop.py, served by three gunicorn workers.
 type shop struct {
-	url string
-	db  *testenv.PostgresServer
+	addr, url string
+	server    *testenv.Process
+	db        *testenv.PostgresServer
 }
 
 func startShop(t *testing.T) *shop {
@@ -34,14 +35,22 @@ func startShop(t *testing.T) *shop {
 		testenv.Unavailable(t, "Flask, gunicorn, and psycopg2 are missing; run make test SUITE=integration: %v\n%s", err, out)
 	}
 	addr := testenv.FreeAddr()
-	s := &shop{url: "http://" + addr, db: testenv.StartPostgres(t)}
+	s := &shop{addr: addr, url: "http://" + addr, db: testenv.StartPostgres(t)}
 	s.db.Exec("CREATE TABLE payments (item text)")
-	cmd := python("-m", "gunicorn", "--chdir", "testdata", "--bind", addr, "--workers", "3", "--preload",
-		"--env", "DATABASE_URL="+s.db.URL(), "shop:app")
-	server := testenv.StartProcess(t, cmd, testenv.Responds(s.url+"/health", 200))
-	t.Cleanup(func() { server.Stop(syscall.SIGQUIT, testenv.Timeout) }) // SIGKILL would leave the workers running
+	s.start(t)
 	return s
 }
+
+func (s *shop) start(t *testing.T) {
+	t.Helper()
+	cmd := python("-m", "gunicorn", "--chdir", "testdata", "--bind", s.addr, "--workers", "3", "--preload",
+		"--env", "DATABASE_URL="+s.db.URL(), "shop:app")
+	s.server = testenv.StartProcess(t, cmd, testenv.Responds(s.url+"/health", 200))
+	t.Cleanup(s.stop)
+}
+
+// stop uses SIGQUIT, because SIGKILL would leave the workers running.
+func (s *shop) stop() { s.server.Stop(syscall.SIGQUIT, testenv.Timeout) }
 
 func (s *shop) executions(item string) int {
 	return int(s.db.Query("SELECT count(*) FROM payments WHERE item = $1", item))

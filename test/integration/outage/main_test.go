@@ -11,10 +11,12 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // patient lets new keys wait for as long as a test needs, and lets no trial request through.
 const patient = "connect_timeout: 5m, health_path: /health"
 
-// startProxy starts a proxy, and returns a client that sends its operations to the given path.
+// startProxy starts a proxy, and returns a client that sends its operations to the given path. The default store is in memory.
 func startProxy(t *testing.T, c harness.Config, path string) (*harness.Proxy, *Client) {
 	t.Helper()
-	c.Store = harness.MemoryStore()
+	if c.Store.Kind == "" {
+		c.Store = harness.MemoryStore()
+	}
 	p := harness.Start(t, c)
 	return p, &Client{URL: "http://" + p.Addr + path, AdminAddr: p.AdminAddr, Log: p.Log}
 }

@@ -21,17 +21,23 @@ http {
   access_log off;
   client_body_temp_path 1; proxy_temp_path 2; fastcgi_temp_path 3; uwsgi_temp_path 4; scgi_temp_path 5;
   server { listen %[1]s default_server; return 200 "Welcome to nginx!"; }
-  server { listen %[1]s; server_name *.shop.example; location / { proxy_pass http://%[2]s; } }
+  server { listen %[1]s; server_name *.shop.example; location / { %[2]s; } }
 }`
 
 func startNginx(t *testing.T, backend string) (url string, log fmt.Stringer) {
 	t.Helper()
-	dir := t.TempDir()
 	addr := testenv.FreeAddr()
+	return "http://" + addr, startNginxAt(t, addr, "proxy_pass http://"+backend).Log
+}
+
+// startNginxAt starts an nginx that serves the subdomains of shop.example with the given directives.
+func startNginxAt(t *testing.T, addr, directives string) *testenv.Process {
+	t.Helper()
+	dir := t.TempDir()
 	config := filepath.Join(dir, "nginx.conf")
-	harness.WriteFile(t, config, fmt.Sprintf(nginxConfig, addr, backend))
+	harness.WriteFile(t, config, fmt.Sprintf(nginxConfig, addr, directives))
 	cmd := exec.Command(testenv.RequireProgram(t, "nginx"), "-e", "stderr", "-p", dir, "-c", config)
-	return "http://" + addr, testenv.StartProcess(t, cmd, testenv.Listens(addr)).Log
+	return testenv.StartProcess(t, cmd, testenv.Listens(addr))
 }
 
 // The first failure must protect the other subdomains, so that each needn't lose an operation of its own.
@@ -53,18 +59,12 @@ func TestRestartWithManySubdomains(t *testing.T) {
 	c.WantFailedAtMost(t, subdomains/3, s.executions)
 }
 
-// A pause must last until the service is back, although the default site answers throughout.
-func TestPauseWithDefaultSite(t *testing.T) {
+// startPause runs "idemproxy pause" with a command that lasts until endCommand is called. The pause must succeed.
+func startPause(t *testing.T, p *harness.Proxy) (endCommand func()) {
+	t.Helper()
 	if runtime.GOOS != "linux" {
 		t.Skip("the pause command finds the proxy through an abstract socket, which requires Linux")
 	}
-	t.Parallel()
-	s := startService(t, created)
-	url, nginxLog := startNginx(t, s.addr)
-	p, c := startProxy(t, harness.Config{UpstreamURL: url, Upstream: "preserve_host: true", Routes: harness.PaymentsRoute}, "/pay")
-	c.Hosts = []string{"www.shop.example"}
-	c.Send(t, 5)
-
 	// The command creates a file, and exits when the test has removed it.
 	restarting := filepath.Join(t.TempDir(), "restarting")
 	cmd := harness.Command("pause", "--listen", p.Addr, "--for", "5m", "--", "sh", "-c", `touch "$0"; while [ -e "$0" ]; do sleep 0.05; done`, restarting)
@@ -72,17 +72,34 @@ func TestPauseWithDefaultSite(t *testing.T) {
 		_, err := os.Stat(restarting)
 		return err
 	})
+	return func() {
+		if err := os.Remove(restarting); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			if !pause.ExitsWithin(harness.Timeout) || !cmd.ProcessState.Success() {
+				t.Errorf("pause did not succeed:\n%s", pause.Tail())
+			}
+		})
+	}
+}
+
+// A pause must last until the service is back, although the default site answers throughout.
+func TestPauseWithDefaultSite(t *testing.T) {
+	t.Parallel()
+	s := startService(t, created)
+	url, nginxLog := startNginx(t, s.addr)
+	p, c := startProxy(t, harness.Config{UpstreamURL: url, Upstream: "preserve_host: true", Routes: harness.PaymentsRoute}, "/pay")
+	c.Hosts = []string{"www.shop.example"}
+	c.Send(t, 5)
+
+	endCommand := startPause(t, p)
 	s.stop()
 	c.Start(t, 30)
 	// Like "systemctl restart", the command exits before the service listens again.
-	if err := os.Remove(restarting); err != nil {
-		t.Fatal(err)
-	}
+	endCommand()
 	harness.Eventually(t, "nginx to miss the service three times", func() bool { return strings.Count(nginxLog.String(), "connect() failed") >= 3 })
 	s.start(t)
 
 	c.WantFailedAtMost(t, 0, s.executions)
-	if !pause.ExitsWithin(harness.Timeout) || !cmd.ProcessState.Success() {
-		t.Errorf("pause did not succeed:\n%s", pause.Tail())
-	}
 }

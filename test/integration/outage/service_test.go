@@ -4,6 +4,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"idemproxy/test/support/testenv"
@@ -14,6 +15,8 @@ type service struct {
 	addr   string
 	status func(item string) int
 	server *http.Server
+
+	unready atomic.Int64 // if not 0, every request gets this status and is not executed
 
 	mu    sync.Mutex
 	items map[string]int // executions by item; probes have the empty item
@@ -45,6 +48,10 @@ func (s *service) start(t *testing.T) {
 func (s *service) stop() { s.server.Close() }
 
 func (s *service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if status := s.unready.Load(); status != 0 {
+		w.WriteHeader(int(status))
+		return
+	}
 	item := r.FormValue("item")
 	s.mu.Lock()
 	defer s.mu.Unlock()
