@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"crypto/tls"
 	"fmt"
 	"net/http"
 	"testing"
@@ -118,10 +119,11 @@ func TestStoreFailsDuringLookup(t *testing.T) {
 	})
 }
 
-// The holder freezes while it connects. By the time it has a connection, a retry has been executed.
+// The holder freezes while its TLS or HTTP/2 handshake hangs. By the time it has a connection, a retry has
+// been executed.
 func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 	t.Parallel()
-	for _, scheme := range []string{"http", "h2c"} {
+	for _, scheme := range []string{"https", "h2c"} {
 		t.Run(scheme, func(t *testing.T) {
 			t.Parallel()
 			store, routes := harness.RedisStore(t), "  - {name: payments, path: /pay, response_timeout: 5m, "+shortLease+"}"
@@ -129,12 +131,21 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 			var protocols http.Protocols
 			protocols.SetHTTP1(true)
 			protocols.SetUnencryptedHTTP2(true)
-			l := harness.Listen(t)
+			l, settings := harness.Listen(t), "connect_timeout: 4m"
+			if scheme == "https" {
+				ca := harness.NewCA(t)
+				cert, err := tls.LoadX509KeyPair(ca.Issue("upstream", "upstream"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{cert}})
+				settings += fmt.Sprintf(", tls: {ca_file: %q}", ca.File)
+			}
 			harness.ServeUpstream(t, l, &protocols, s.handle)
-			shim := testenv.NewShim(testenv.FreeAddr(), l.Addr().String())
-			t.Cleanup(shim.Close)
-			holder := harness.Start(t, harness.Config{Store: store, UpstreamURL: scheme + "://" + shim.Addr(), Upstream: "connect_timeout: 4m", Routes: routes})
+			shim := testenv.StartShim(t, l.Addr().String())
+			holder := harness.Start(t, harness.Config{Store: store, UpstreamURL: scheme + "://" + shim.Addr(), Upstream: settings, Routes: routes})
 
+			shim.Pause()
 			pay := s.newPayment()
 			pending := holder.SendAsync(pay.Request)
 			// A renewal shows that the holder has received the reply to its claim, and is connecting.
@@ -142,9 +153,7 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 			resume := holder.Suspend()
 			harness.DecodeControl[harness.Object](t, other.ResolveNotExecuted(t, awaitUnknown(t, other), ""), 200, "")
 			first := other.Send(t, pay.Request).WantFresh(t, 201)
-			if err := shim.Listen(); err != nil {
-				t.Fatal(err)
-			}
+			shim.Resume()
 			resume()
 			pending.Wait(t).WantRejected(t, 503, "store_unavailable")
 			holder.Send(t, pay.Request).WantReplayOf(t, first)
