@@ -180,3 +180,53 @@ func TestWaitersClaimReleasedKeyAfterTheirWindow(t *testing.T) {
 	}
 	up.WantExecutions(t, 4)
 }
+
+// Only 256 requests may call or await the store. Those that are running in the service don't count.
+func TestRequestsWaitForStoreBesideSlowRequests(t *testing.T) {
+	t.Parallel()
+	const slow, keys = 300, 10
+	up, p, shim := startPatient(t, harness.Config{Log: "level: warn"})
+	g := harness.NewGate(t)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	var pending []harness.Pending
+	for range slow {
+		pending = append(pending, p.SendAsync(harness.Request{Key: harness.NewKey()}))
+		g.AwaitArrival(t)
+	}
+	cutOff(shim)
+	for range keys {
+		pending = append(pending, p.SendAsync(harness.Request{Key: harness.NewKey()}))
+	}
+	p.AwaitWaitingFor(t, "store", keys)
+	restore(t, shim)
+	for range keys {
+		g.AwaitArrival(t)
+	}
+	g.Open()
+	for _, d := range pending {
+		d.Wait(t).WantFresh(t, 201)
+	}
+	up.WantExecutions(t, slow+keys)
+}
+
+// A client times out after five seconds, and its disconnect doesn't reach the proxy. Its retry must wait for the
+// response, although the first request has only just claimed the key.
+func TestRequestAgeIncludesWaitForStore(t *testing.T) {
+	t.Parallel()
+	up, p, shim := startPatient(t, harness.Config{})
+	g := harness.NewGate(t)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	cutOff(shim)
+	req := harness.Request{Key: harness.NewKey()}
+	first := p.SendAsync(req)
+	p.AwaitWaitingFor(t, "store", 1)
+	time.Sleep(5 * time.Second) // the age from which a duplicate is a retry
+	restore(t, shim)
+	g.AwaitArrival(t)
+	retry := p.SendAsync(req)
+	harness.Eventually(t, "the retry to wait or fail", func() bool { return len(retry) > 0 || p.Waiting(t, "duplicate") > 0 })
+	time.Sleep(time.Second) // even a simultaneous duplicate waits briefly, in case the first client has just left
+	g.Open()
+	retry.Wait(t).WantReplayOf(t, first.Wait(t).WantFresh(t, 201))
+	up.WantExecutions(t, 1)
+}
