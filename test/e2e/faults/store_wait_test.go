@@ -127,6 +127,7 @@ func TestKeysThatWaitedForStoreWaitForService(t *testing.T) {
 		waiting = append(waiting, p.SendAsync(harness.Request{Key: harness.NewKey()}))
 	}
 	p.AwaitLog(t, "upstream is down")
+	p.AwaitWaitingFor(t, "store", keys) // a first call that is still running could get its claim
 	restore(t, shim)
 	p.AwaitMetrics(t, map[string]float64{`waiting{reason="upstream",route="payments"}`: keys})
 	connected.Store(true)
