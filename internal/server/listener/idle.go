@@ -30,7 +30,7 @@ type connTracker struct {
 
 // connContext is the http.Server.ConnContext hook.
 func (t *connTracker) connContext(ctx context.Context, conn net.Conn) context.Context {
-	c := &trackedConn{conn: conn}
+	c := &trackedConn{conn: conn, client: conn.LocalAddr().(connAddr).conn}
 	ctx, c.closed = upstream.WithClientConn(ctx)
 	t.conns.Store(conn, c)
 	return ctx
@@ -47,14 +47,22 @@ func (t *connTracker) connState(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// hasNew reports whether a connection has yet to send its first request.
-func (t *connTracker) hasNew() bool {
+// expectsRequest reports whether the first request of any connection may be on its way.
+func (t *connTracker) expectsRequest() bool {
 	for _, c := range t.conns.Range {
-		if c.(*trackedConn).isNew() {
+		if c.(*trackedConn).expectsRequest() {
 			return true
 		}
 	}
 	return false
+}
+
+// closeUnused closes the connections that have not sent a request. It runs once http.Server.Shutdown has begun,
+// which would wait for those connections, although it no longer serves their requests.
+func (t *connTracker) closeUnused() {
+	for _, c := range t.conns.Range {
+		c.(*trackedConn).closeIfUnused()
+	}
 }
 
 // Drain starts closing idle client connections. The server keeps accepting new ones.
@@ -88,7 +96,8 @@ func (s *Server) Retiring() bool {
 
 type trackedConn struct {
 	conn   net.Conn
-	closed func() // see upstream.WithClientConn
+	client *clientConn // conn without TLS
+	closed func()      // see upstream.WithClientConn
 
 	mu     sync.Mutex // goAway holds it for as long as a slow client blocks the write
 	state  http.ConnState
@@ -104,12 +113,22 @@ func (c *trackedConn) setState(state http.ConnState) {
 	c.state, c.sweeps = state, 0
 }
 
-func (c *trackedConn) isNew() bool {
+func (c *trackedConn) expectsRequest() bool {
 	if !c.mu.TryLock() {
 		return true
 	}
 	defer c.mu.Unlock()
-	return c.state == http.StateNew
+	return c.state == http.StateNew && !c.client.silentFor(maxHandOver)
+}
+
+func (c *trackedConn) closeIfUnused() {
+	if !c.mu.TryLock() {
+		return // left to sweep
+	}
+	defer c.mu.Unlock()
+	if c.state == http.StateNew {
+		c.client.Disconnect()
+	}
 }
 
 func (c *trackedConn) reusable() bool {
@@ -130,13 +149,12 @@ func (c *trackedConn) sweep() {
 	if c.state == http.StateActive || c.sweeps >= idleSweeps {
 		return
 	}
-	client := c.conn.LocalAddr().(connAddr).conn
-	if c.sweeps++; client.isWriting() {
+	if c.sweeps++; c.client.isWriting() {
 		c.sweeps = 0 // net/http reports HTTP/2 as idle before the last frames have been written
 	}
 	switch {
 	case c.sweeps < idleSweeps:
-	case c.state == http.StateIdle && !client.http1.Load():
+	case c.state == http.StateIdle && !c.client.http1.Load():
 		go c.goAway()
 	default:
 		_ = c.conn.SetReadDeadline(time.Now())

@@ -87,6 +87,7 @@ func New(o Options) (*Server, error) {
 
 		DisableGeneralOptionsHandler: true, // forward OPTIONS * to the upstream
 	}
+	main.RegisterOnShutdown(clients.closeUnused)
 	admin := &http.Server{
 		Handler:           o.AdminHandler,
 		ReadHeaderTimeout: o.ReadHeaderTimeout,
@@ -153,7 +154,8 @@ func (s *Server) Serve() <-chan error {
 const maxHandOver = time.Second
 
 // StopAccepting closes the main listener, and waits briefly until the connections that it has accepted have sent
-// their first request. Main.Shutdown would drop those requests.
+// their first request. Main.Shutdown would drop those requests. It does not wait for a connection that has already
+// been silent for maxHandOver, such as a browser's preconnect.
 func (s *Server) StopAccepting(ctx context.Context) {
 	_ = s.listener.Close() // fails only if the listener has already failed
 	<-s.accepting
@@ -161,7 +163,7 @@ func (s *Server) StopAccepting(ctx context.Context) {
 	defer cancel()
 	// The last pause lets a request that has just been read reach its handler.
 	for waiting := true; waiting && ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
-		waiting = s.clients.hasNew()
+		waiting = s.clients.expectsRequest()
 	}
 }
 

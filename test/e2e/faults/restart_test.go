@@ -1,9 +1,12 @@
 package faults
 
 import (
+	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -129,6 +132,37 @@ func TestAcceptedConnectionIsServedDuringShutdown(t *testing.T) {
 		p.Relaunch()
 		return err == nil && res.Status == 201 && up.Last(t).Header.Get("Idempotency-Key") == req.Key
 	})
+}
+
+// A browser opens connections that it may never use. The proxy logs a warning if they use up its shutdown_grace.
+func TestUnusedConnectionDoesNotDelayShutdown(t *testing.T) {
+	t.Parallel()
+	ca := harness.NewCA(t)
+	certFile, keyFile := ca.Issue("server", "first")
+	for name, secure := range map[string]string{"plain": "", "TLS": fmt.Sprintf(", tls: {cert_file: %q, key_file: %q}", certFile, keyFile)} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			up := harness.NewUpstream(t, harness.Created)
+			cfg := harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Server: "shutdown_grace: 1500ms" + secure}
+			// A busy machine can exceed the grace period for other reasons.
+			harness.Eventually(t, "a shutdown within the grace period", func() bool {
+				p := harness.Start(t, cfg)
+				p.Dial(t) // is accepted before the connections below
+				if secure == "" {
+					p.Send(t, harness.Request{Target: "/free"})
+				} else {
+					for _, protocol := range []string{"http/1.1", "h2"} {
+						config := &tls.Config{RootCAs: ca.Pool, ServerName: "127.0.0.1", NextProtos: []string{protocol}}
+						if err := tls.Client(p.Dial(t), config).Handshake(); err != nil {
+							t.Fatal(err)
+						}
+					}
+				}
+				p.Stop()
+				return !strings.Contains(p.Log.String(), "shutdown grace period expired")
+			})
+		})
+	}
 }
 
 func TestStreamsOutlastOtherRequests(t *testing.T) {

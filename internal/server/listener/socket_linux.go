@@ -16,3 +16,13 @@ func limitUnsent(c *net.TCPConn) {
 		})
 	}
 }
+
+// hasUnread reports whether the socket may hold bytes that have not been read yet.
+func hasUnread(conn *net.TCPConn) bool {
+	n := 0
+	raw, err := conn.SyscallConn()
+	if err == nil {
+		_ = raw.Control(func(fd uintptr) { n, err = unix.IoctlGetInt(int(fd), unix.SIOCINQ) }) // fails only if conn is closed
+	}
+	return n != 0 || err != nil
+}
