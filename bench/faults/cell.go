@@ -111,7 +111,7 @@ func (c *cell) start(ctx context.Context) (err error) {
 // startServers starts the service and everything in front of it, and returns the subject's address.
 func (c *cell) startServers() (addr string, err error) {
 	c.serviceAddr = testenv.FreeAddr()
-	if err := c.startService(); err != nil {
+	if err := c.startService(0); err != nil {
 		return "", err
 	}
 	c.upstreamAddr = c.serviceAddr
@@ -152,13 +152,14 @@ func (c *cell) startStore() (err error) {
 	return err
 }
 
-func (c *cell) startService() error {
+func (c *cell) startService(warmUp time.Duration) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
 	deduplicates := strconv.FormatBool(c.subject == resending)
-	if c.service, err = testenv.Spawn(testenv.Command(self, "service", c.serviceAddr, c.databaseURL, c.table, deduplicates)); err != nil {
+	cmd := testenv.Command(self, "service", c.serviceAddr, c.databaseURL, c.table, deduplicates, warmUp.String())
+	if c.service, err = testenv.Spawn(cmd); err != nil {
 		return err
 	}
 	return c.service.Await(testenv.Listens(c.serviceAddr))

@@ -18,6 +18,7 @@ const (
 	leadTime = time.Second // before the first round
 
 	serviceDowntime  = 2 * time.Second
+	slowStart        = time.Second     // for which a service that starts slowly listens before it works
 	restartDelay     = time.Second     // RestartSec of the systemd unit, which waits only after a crash
 	databaseDowntime = 3 * time.Second // also of the store
 	storeSlowness    = 3 * time.Second
@@ -45,9 +46,10 @@ type fault struct {
 var faults = []fault{
 	{title: "Response lost", losesResponses: true},
 	{title: "Client times out", slowRequests: true},
-	{title: "Service restarts", inject: inEachCell(restartService(syscall.SIGTERM))},
-	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM)), behindNginx: true},
-	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL))},
+	{title: "Service restarts", inject: inEachCell(restartService(syscall.SIGTERM, 0))},
+	{title: "Service starts slowly", inject: inEachCell(restartService(syscall.SIGTERM, slowStart))},
+	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM, 0)), behindNginx: true},
+	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0))},
 	{title: "Database restarts", inject: restartDatabase, ownDatabase: true},
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "Proxy's store restarts", inject: inEachCell(restartStore), failsClosed: true},
@@ -63,9 +65,9 @@ func inEachCell(inject func(context.Context, *cell) error) func(context.Context,
 	}
 }
 
-func restartService(signal syscall.Signal) func(context.Context, *cell) error {
+func restartService(signal syscall.Signal, warmUp time.Duration) func(context.Context, *cell) error {
 	return func(ctx context.Context, c *cell) error {
-		return c.restart(ctx, c.service, signal, serviceDowntime, c.startService)
+		return c.restart(ctx, c.service, signal, serviceDowntime, func() error { return c.startService(warmUp) })
 	}
 }
 

@@ -2,7 +2,11 @@ package main
 
 import (
 	"errors"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -12,6 +16,42 @@ func TestDocumentsHaveMarkers(t *testing.T) {
 			t.Error(err)
 		}
 	}
+}
+
+func TestServiceRejectsEarlyAndExcessRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const backlog = int(serviceDowntime / interval) // of the service's shortest outage
+		var executed, rejected atomic.Int64
+		handler := unavailableUntil(time.Now().Add(slowStart), limitCapacity(func(http.ResponseWriter, *http.Request) {
+			executed.Add(1)
+		}))
+		send := func(n int) {
+			for range n {
+				go func() {
+					w := httptest.NewRecorder()
+					if handler(w, httptest.NewRequest(http.MethodPost, paymentsPath, nil)); w.Code == http.StatusServiceUnavailable {
+						rejected.Add(1)
+					}
+				}()
+			}
+		}
+		want := func(when string, executions, rejections int) {
+			t.Helper()
+			synctest.Wait()
+			if e, r := int(executed.Swap(0)), int(rejected.Swap(0)); e != executions || r != rejections {
+				t.Errorf("%s: got %d executions and %d rejections, want %d and %d", when, e, r, executions, rejections)
+			}
+		}
+		send(1)
+		want("while starting", 0, 1)
+		time.Sleep(slowStart)
+		send(backlog)
+		want("with a backlog", workers, backlog-workers-queueLength)
+		time.Sleep(time.Minute)
+		want("from the queue", queueLength, 0)
+		send(1)
+		want("afterward", 1, 0)
+	})
 }
 
 func TestCount(t *testing.T) {
@@ -59,6 +99,15 @@ func TestCount(t *testing.T) {
 		if got != test.want || (r.violations != nil) != test.violates {
 			t.Errorf("%s: got %+v and violations %v, want %+v", test.name, got, r.violations, test.want)
 		}
+	}
+}
+
+func TestLostBacklogMissesTarget(t *testing.T) {
+	began := time.Now()
+	lost := operation{attempts: []attempt{{sent: began, ended: began.Add(serviceDowntime), final: true}}, err: errors.New("gave up")}
+	c := &cell{subject: holding, library: stripeGo, operations: []operation{lost}}
+	if r := c.count(nil, []time.Time{began}); r.verdict(result{}) == "met" {
+		t.Errorf("got %+v, want the target to be missed", r)
 	}
 }
 

@@ -99,7 +99,8 @@ func (c *cell) violation(o operation, commits int) string {
 	}
 }
 
-// firstErrors returns when the first error of each outage reached the client, if any did.
+// firstErrors returns when the first error of each outage reached the client, if any did while the service
+// was down. A later error would make the whole backlog count as in flight.
 func firstErrors(operations []operation, outages []time.Time) (first []span) {
 	var all []time.Time
 	for _, o := range operations {
@@ -111,7 +112,7 @@ func firstErrors(operations []operation, outages []time.Time) (first []span) {
 	}
 	slices.SortFunc(all, time.Time.Compare)
 	for _, began := range outages {
-		if i := slices.IndexFunc(all, began.Before); i >= 0 {
+		if i := slices.IndexFunc(all, began.Before); i >= 0 && all[i].Sub(began) < serviceDowntime {
 			first = append(first, span{all[i], all[i]})
 		}
 	}

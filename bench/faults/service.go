@@ -17,6 +17,13 @@ import (
 
 const paymentsPath = "/v1/payments"
 
+// The service's capacity is ample for the client's rate, but not for the backlog of an outage all at once.
+const (
+	workers     = 8
+	queueLength = 24
+	workTime    = 75 * time.Millisecond // of an average payment
+)
+
 // A service commits each payment to a PostgreSQL table.
 type service struct {
 	db           *pgxpool.Pool
@@ -26,7 +33,8 @@ type service struct {
 }
 
 // serve runs the service until ctx is done, and then finishes the requests in flight.
-func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bool) error {
+// For the duration of warmUp, the service listens but does not work yet.
+func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bool, warmUp time.Duration) error {
 	db, err := pgxpool.New(context.WithoutCancel(ctx), databaseURL)
 	if err != nil {
 		return err
@@ -37,9 +45,9 @@ func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bo
 	}
 	s := &service{db: db, table: table, deduplicates: deduplicates}
 	mux := http.NewServeMux()
-	mux.HandleFunc("POST "+paymentsPath, s.pay)
+	mux.Handle("POST "+paymentsPath, limitCapacity(s.pay))
 	mux.HandleFunc("GET /health", s.health)
-	server := &http.Server{Addr: addr, Handler: mux}
+	server := &http.Server{Addr: addr, Handler: unavailableUntil(time.Now().Add(warmUp), mux)}
 	failed := make(chan error, 1)
 	go func() { failed <- server.ListenAndServe() }()
 	select {
@@ -47,6 +55,33 @@ func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bo
 		return err
 	case <-ctx.Done():
 		return server.Shutdown(context.WithoutCancel(ctx))
+	}
+}
+
+// limitCapacity makes each request wait for a worker, and responds with 503 if the queue is full. A request
+// occupies its worker for workTime, so that a database that stalls on a busy machine does not reduce the capacity.
+func limitCapacity(next http.HandlerFunc) http.HandlerFunc {
+	admitted, running := make(chan struct{}, workers+queueLength), make(chan struct{}, workers)
+	return func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case admitted <- struct{}{}:
+			running <- struct{}{}
+			time.AfterFunc(workTime, func() { <-running; <-admitted })
+			next(w, r)
+		default:
+			http.Error(w, "the queue is full", http.StatusServiceUnavailable)
+		}
+	}
+}
+
+// unavailableUntil responds with 503 to every request that arrives before ready.
+func unavailableUntil(ready time.Time, next http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if time.Now().Before(ready) {
+			http.Error(w, "the service is starting", http.StatusServiceUnavailable)
+			return
+		}
+		next.ServeHTTP(w, r)
 	}
 }
 
