@@ -34,6 +34,7 @@ type conn struct {
 	limit  *io.LimitedReader // wraps stream to limit the size of response headers
 
 	pool      *http1
+	opened    time.Time
 	retireAt  time.Time     // from then on, the connection is reused only if it is pinned
 	expiry    *time.Timer   // calls http1.expire
 	onTrial   bool          // the connection is being watched for an unannounced close; see http1.put

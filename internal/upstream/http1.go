@@ -92,7 +92,7 @@ func (h *http1) connect(ctx context.Context) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: raw, pool: h, retireAt: time.Now().Add(h.upstream.config.lifetime())}
+	c := &conn{Conn: raw, pool: h, opened: time.Now(), retireAt: time.Now().Add(h.upstream.config.lifetime())}
 	if err := c.open(ctx, h.tls); err != nil {
 		_ = raw.Close()
 		return nil, err
@@ -117,11 +117,14 @@ func (h *http1) get(client *clientConn) *conn {
 	}
 }
 
-// hasIdle reports whether the pool has a connection that any client could use.
-func (h *http1) hasIdle() bool {
+// hasIdle implements Upstream.HasIdleConnection.
+func (h *http1) hasIdle(before time.Time) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.ContainsFunc(h.idle, func(c *conn) bool { return !c.pinned && time.Until(c.retireAt) > 0 && isQuiet(c.Conn) })
+	return slices.ContainsFunc(h.idle, func(c *conn) bool {
+		usable := !c.pinned && time.Until(c.retireAt) > 0 && isQuiet(c.Conn)
+		return usable && c.opened.Before(before)
+	})
 }
 
 // pop removes and returns an idle connection. It prefers a connection pinned to the given client

@@ -136,11 +136,13 @@ func (h *http2) reserve(req *http.Request) (c *http2Conn, err error) {
 	return c, nil
 }
 
-// hasIdle reports whether the pool has a usable connection.
-func (h *http2) hasIdle() bool {
+// hasIdle implements Upstream.HasIdleConnection.
+func (h *http2) hasIdle(before time.Time) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.ContainsFunc(h.idle, func(c *http2Conn) bool { return time.Until(c.retireAt) > 0 && isQuiet(c.socket) })
+	return slices.ContainsFunc(h.idle, func(c *http2Conn) bool {
+		return time.Until(c.retireAt) > 0 && isQuiet(c.socket) && c.opened.Before(before)
+	})
 }
 
 // pop removes and returns the most recently used idle connection, or nil if there is none.

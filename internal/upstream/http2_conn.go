@@ -24,7 +24,8 @@ type http2Conn struct {
 	*http.ClientConn
 	socket   net.Conn    // below the TLS layer
 	window   *windowConn // above the TLS layer
-	retireAt time.Time   // from then on, the connection is not reused
+	opened   time.Time
+	retireAt time.Time // from then on, the connection is not reused
 }
 
 func (c *http2Conn) abort() {
@@ -50,7 +51,7 @@ func (h *http2) connectOnce(ctx context.Context) (c *http2Conn, retry bool, err 
 	if err != nil {
 		return nil, true, err
 	}
-	c = &http2Conn{socket: socket, retireAt: time.Now().Add(h.upstream.config.lifetime())}
+	c = &http2Conn{socket: socket, opened: time.Now(), retireAt: time.Now().Add(h.upstream.config.lifetime())}
 	secured, err := h.secure(ctx, socket)
 	if err == nil {
 		c.window = &windowConn{Conn: secured, budget: windows()}

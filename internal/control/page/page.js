@@ -166,7 +166,7 @@ function show(all) {
 function upstreamState() {
   const has = (code) => status.conditions.some((t) => t.code === code);
   if (has("upstream")) return ["bad", "unreachable", "A connection failed in the last 15s."];
-  if (has("upstream_down")) return ["bad", "down", "The upstream fails its probe."];
+  if (has("upstream_down")) return ["bad", "down", "The upstream fails its probe or accepts no connections."];
   const recent = 18; // seconds; three samples and their jitter, which the texts round up
   const executed = secondsSince("executed"), failed = secondsSince("failed");
   if (failed < recent) return ["warn", "recent failures", (executed < recent ? "Some guarded" : "Guarded") + " requests failed in the last 20s."];

@@ -256,8 +256,8 @@ func TestUnsentRequestReleasesKey(t *testing.T) {
 					up.WantKeyExecutions(t, req.Key, 1)
 				}
 				p.AwaitMetrics(t, map[string]float64{
-					`requests_total{outcome="failed",route="payments"}`:           4,
-					`unknown_outcomes_total{cause="connection",route="payments"}`: 0,
+					`rejects_total{reason="upstream_unreachable",route="payments"}`: 4,
+					`unknown_outcomes_total{cause="connection",route="payments"}`:   0,
 				})
 			})
 		}

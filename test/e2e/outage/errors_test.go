@@ -172,6 +172,7 @@ func TestRefusedConnectionCountsAsUnreachable(t *testing.T) {
 	s.Send(t, s.newPayment()).WantRejected(t, 502, "upstream_unreachable")
 	s.AwaitMetrics(t, map[string]float64{
 		`rejects_total{reason="upstream_unreachable",route="payments"}`: 1,
-		`requests_total{outcome="failed",route="payments"}`:             2,
+		`requests_total{outcome="failed",route="payments"}`:             1,
+		`requests_total{outcome="rejected",route="payments"}`:           1,
 	})
 }
