@@ -30,7 +30,7 @@ type connTracker struct {
 
 // connContext is the http.Server.ConnContext hook.
 func (t *connTracker) connContext(ctx context.Context, conn net.Conn) context.Context {
-	c := &trackedConn{conn: conn, client: conn.LocalAddr().(connAddr).conn}
+	c := &trackedConn{conn: conn}
 	ctx, c.closed = upstream.WithClientConn(ctx)
 	t.conns.Store(conn, c)
 	return ctx
@@ -96,13 +96,15 @@ func (s *Server) Retiring() bool {
 
 type trackedConn struct {
 	conn   net.Conn
-	client *clientConn // conn without TLS
-	closed func()      // see upstream.WithClientConn
+	closed func() // see upstream.WithClientConn
 
 	mu     sync.Mutex // goAway holds it for as long as a slow client blocks the write
 	state  http.ConnState
 	sweeps int // sweeps since the connection became idle
 }
+
+// client returns the connection below any TLS layer.
+func (c *trackedConn) client() *clientConn { return c.conn.LocalAddr().(connAddr).conn }
 
 func (c *trackedConn) setState(state http.ConnState) {
 	c.mu.Lock()
@@ -118,7 +120,7 @@ func (c *trackedConn) expectsRequest() bool {
 		return true
 	}
 	defer c.mu.Unlock()
-	return c.state == http.StateNew && !c.client.silentFor(maxHandOver)
+	return c.state == http.StateNew && !c.client().silentFor(maxHandOver)
 }
 
 func (c *trackedConn) closeIfUnused() {
@@ -127,7 +129,7 @@ func (c *trackedConn) closeIfUnused() {
 	}
 	defer c.mu.Unlock()
 	if c.state == http.StateNew {
-		c.client.Disconnect()
+		c.client().Disconnect()
 	}
 }
 
@@ -149,12 +151,12 @@ func (c *trackedConn) sweep() {
 	if c.state == http.StateActive || c.sweeps >= idleSweeps {
 		return
 	}
-	if c.sweeps++; c.client.isWriting() {
+	if c.sweeps++; c.client().isWriting() {
 		c.sweeps = 0 // net/http reports HTTP/2 as idle before the last frames have been written
 	}
 	switch {
 	case c.sweeps < idleSweeps:
-	case c.state == http.StateIdle && !c.client.http1.Load():
+	case c.state == http.StateIdle && !c.client().http1.Load():
 		go c.goAway()
 	default:
 		_ = c.conn.SetReadDeadline(time.Now())
