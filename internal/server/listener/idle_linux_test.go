@@ -25,7 +25,7 @@ func TestRequestIsExpectedUnlessConnectionIsSilent(t *testing.T) {
 		must(err)
 		defer tcp.Close()
 
-		c := &trackedConn{client: &clientConn{Conn: tcp, tcp: tcp, lastInput: time.Now()}}
+		c := &trackedConn{conn: &clientConn{Conn: tcp, tcp: tcp, lastInput: time.Now()}}
 		want := func(when string, expected bool) {
 			t.Helper()
 			if got := c.expectsRequest(); got != expected {
@@ -41,7 +41,7 @@ func TestRequestIsExpectedUnlessConnectionIsSilent(t *testing.T) {
 		_, err = tcp.Read(make([]byte, 1)) // waits until both bytes have arrived
 		must(err)
 		want("with a byte in the socket", true)
-		_, err = c.client.Read(make([]byte, 1))
+		_, err = c.client().Read(make([]byte, 1))
 		must(err)
 		want("just read", true)
 		time.Sleep(maxHandOver)
