@@ -192,3 +192,36 @@ func (s *longScanStore) List(ctx context.Context, filter driver.State, cursor st
 	}
 	return page, next, err
 }
+
+// Each instance is replaced long before it could finish a scan by itself.
+func TestSuccessorContinuesScan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, since := newStore(t, 200), time.Now()
+		for range 10 {
+			inst := start(t, s)
+			time.Sleep(scanLease + 2*pollInterval + time.Second)
+			inst.stop()
+			if inst.latest.Load() != nil {
+				inst.wantOneKey(t, since)
+				return
+			}
+		}
+		t.Errorf("none of %d scans has finished", s.scans.Load())
+	})
+}
+
+func TestResultOfPreviousVersionSurvivesUpgrade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, since := &longScanStore{Store: newStore(t, 1).Store}, time.Now()
+		old := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: scanInterval, TTL: retention, Data: []byte(`{"pay":{"keys":1,"age_ns":0}}`)}
+		if _, _, err := s.Swap(t.Context(), driver.PreviousCensusID, driver.Version{}, old); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			time.Sleep(2 * time.Second)
+			inst := start(t, s)
+			synctest.Wait()
+			inst.wantOneKey(t, since)
+		}
+	})
+}

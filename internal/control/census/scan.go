@@ -3,6 +3,7 @@ package census
 import (
 	"context"
 	"hash/maphash"
+	"maps"
 	"time"
 
 	"idemproxy/internal/dedup"
@@ -20,11 +21,12 @@ const (
 	maxAttempts = 3
 )
 
-// scan counts the unresolved keys by route, renewing the given lease as it goes. Each renewal
-// updates the previous result, if there is one. scan returns false if the scan is incomplete.
-func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary) (Summary, bool) {
+// scan counts the unresolved keys by route, continuing any scan in s. It renews the given lease as it goes, and
+// each renewal stores its progress. scan returns false if the scan is incomplete.
+func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summary, bool) {
 	t := tally{Summary: Summary{Routes: map[string]Count{}}, seen: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
-	cursor, renewed := "", time.Now()
+	maps.Copy(t.Routes, s.found)
+	cursor, renewed := s.cursor, time.Now()
 	for failures := 0; failures < maxAttempts; {
 		start, pause := time.Now(), pollInterval
 		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor, pageSize); err != nil {
@@ -42,12 +44,9 @@ func (c Census) scan(ctx context.Context, lease driver.Version, previous Summary
 			break
 		}
 		if time.Since(renewed) >= pollInterval {
-			renewal := driver.Entry{Lease: scanLease}
-			if previous.Routes != nil {
-				interim := previous.raisedTo(t.Summary)
-				renewal.Data = interim.encode()
-				c.Report(interim)
-			}
+			interim := state{s.result.raisedTo(t.Routes), cursor, t.Routes}
+			c.report(interim.result)
+			renewal := driver.Entry{Lease: scanLease, Data: interim.encode()}
 			// A failed renewal is harmless unless another instance takes over, which the next
 			// renewal detects.
 			if _, held, err := c.Coordination.Swap(ctx, entryID, lease, renewal); err == nil && !held {

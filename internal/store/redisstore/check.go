@@ -95,7 +95,7 @@ func (s *Store) Check(ctx context.Context) ([]driver.Warning, error) {
 		return nil, failure
 	}
 	slices.SortFunc(warnings, func(a, b driver.Warning) int { return strings.Compare(a.Text, b.Text) })
-	return slices.Compact(warnings), nil
+	return append(slices.Compact(warnings), s.checkIndex(ctx)...), nil
 }
 
 // checkMaster checks a master's configuration and stores the result, which determines whether new
@@ -105,9 +105,7 @@ func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings
 	defer cancel()
 	checkedAt, opened := time.Now(), s.connections.Load()
 	text, err := client.Info(ctx).Result()
-	reply := serverReply(err)
-	unavailable := reply == "" || hasCode(reply, "BUSY", "LOADING")
-	if err != nil && unavailable { // the check was inconclusive, so keep the previous result
+	if isUnavailable(err) { // the check was inconclusive, so keep the previous result
 		if s.requireNoeviction {
 			return nil, fmt.Errorf("query Redis for its maxmemory-policy: %w", err)
 		}
@@ -176,6 +174,9 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 		}
 		settings = append(settings, fmt.Sprintf("%s, maxmemory-policy %s, replicas %s",
 			persistence, cmp.Or(info["maxmemory_policy"], "unknown"), cmp.Or(info["connected_slaves"], "unknown")))
+	}
+	if reason, _ := s.probeIndex(ctx); reason != "" {
+		settings = append(settings, "no index of unfinished keys, because "+reason)
 	}
 	return settings, warnings, nil
 }

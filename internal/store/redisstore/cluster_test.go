@@ -66,6 +66,15 @@ func TestCluster(t *testing.T) {
 			}
 		}
 	})
+	t.Run("there is no index", func(t *testing.T) {
+		s := open(t, c, "{tag}:", longTimeout) // not even if all keys share a slot
+		_, _, err := s.List(t.Context(), driver.Unknown, "", 10)
+		must(t, err)
+		wantNoIndex(t, s, "it is a Cluster")
+		if settings, _, _ := s.Inspect(t.Context()); !strings.Contains(fmt.Sprint(settings), "no index") || client.Exists(t.Context(), "{tag}:.unfinished").Val() != 0 {
+			t.Errorf("the index exists, or the settings %q don't mention it", settings)
+		}
+	})
 	t.Run("every master is checked", func(t *testing.T) {
 		must(t, nodes[2].Client().ConfigSet(t.Context(), "maxmemory-policy", "allkeys-lru").Err())
 		if warnings, err := open(t, c, prefix, longTimeout).Check(t.Context()); err != nil || !strings.Contains(fmt.Sprint(warnings), "allkeys-lru") {

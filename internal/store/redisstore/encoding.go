@@ -29,6 +29,9 @@ func writtenVersion(expected driver.Version, next driver.Entry) driver.Version {
 // newSwap returns the invocation of luaSwap.
 func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry) (*invocation, error) {
 	in := s.newInvocation(s.swap, id)
+	if driver.IsListed(id) && s.updatesIndex() {
+		in.addIndex(&s.indexKey)
+	}
 	in.expected = encodeVersion(expected)
 	if next.IsDelete() {
 		return in.with(&in.expected, ""), nil

@@ -15,73 +15,121 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// List implements driver.Store. It runs SCAN on one master at a time and fetches each page's
-// entries in one pipeline. The cursor is a master's address and its SCAN cursor.
-func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+// A cursor is a position in a listing. The zero cursor stands for both its start and its end.
+type cursor struct {
+	address  string // of a master, or indexAddress
+	position uint64 // for SCAN or SSCAN
+	token    string // identifies a scan; empty if the server can't have an index
+}
+
+func parseCursor(text string) (c cursor, err error) {
+	var position string
+	c.address, position, _ = strings.Cut(text, " ")
+	position, c.token, _ = strings.Cut(position, " ")
+	if c.position, err = strconv.ParseUint(position, 10, 64); err != nil && text != "" {
+		return cursor{}, driver.ErrInvalidCursor
+	}
+	return c, nil
+}
+
+// String returns the text that parseCursor accepts.
+func (c cursor) String() string {
+	if c == (cursor{}) {
+		return ""
+	}
+	return strings.TrimSpace(fmt.Sprintf("%s %d %s", c.address, c.position, c.token))
+}
+
+// List implements driver.Store. It runs SCAN on one master at a time, and fetches each page's entries in a
+// pipeline. For claims and unknown outcomes, it uses the index if possible; see index.go.
+func (s *Store) List(ctx context.Context, filter driver.State, from string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, "", err
 	}
-	address, position, _ := strings.Cut(cursor, " ")
-	at, err := strconv.ParseUint(position, 10, 64)
-	if cursor != "" && err != nil {
-		return nil, "", driver.NotApplied(driver.ErrInvalidCursor)
+	at, err := parseCursor(from)
+	if err != nil {
+		return nil, "", driver.NotApplied(err)
 	}
-	ctx, cancel := s.timeout.Apply(ctx)
+	ctx, cancel := context.WithTimeout(ctx, listTimeouts*s.timeout.Duration)
 	defer cancel()
-	page, next, err := s.scan(ctx, filter, address, at, limit)
+	var page []driver.Entry
+	if isUnfinished(filter) {
+		page, at, err = s.listUnfinished(ctx, at, limit)
+	} else {
+		page, at, err = s.scan(ctx, at, limit, false)
+	}
 	if err != nil {
 		return nil, "", storeError(err, false)
 	}
 	return slices.DeleteFunc(page, func(e driver.Entry) bool {
 		matches := filter == driver.Free || e.State == filter
 		return e.State == driver.Free || !matches
-	}), next, nil
+	}), at.String(), nil
 }
 
-// scan runs one SCAN on the master with the given address, starting from the given SCAN cursor. It
-// returns the entries for the keys found and the List cursor for the next page.
-func (s *Store) scan(ctx context.Context, filter driver.State, address string, at uint64, limit int) (page []driver.Entry, next string, err error) {
+// listTimeouts is the time limit for a page, in multiples of store.timeout. A page takes up to six round trips.
+const listTimeouts = 3
+
+// scan runs one SCAN, and returns the entries for the keys that it finds. With skipRecorded, it may omit
+// recorded responses, which make up most of the data.
+func (s *Store) scan(ctx context.Context, at cursor, limit int, skipRecorded bool) (page []driver.Entry, next cursor, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
-		return nil, "", err
+		return nil, next, err
 	}
 	addresses := slices.Sorted(maps.Keys(masters))
-	n, found := slices.BinarySearch(addresses, address)
+	n, found := slices.BinarySearch(addresses, at.address)
 	if !found {
-		at = 0 // this is the first page, or the cursor's server is no longer a master
+		at.position = 0 // this is the first page, or the cursor's server is no longer a master
 	}
 	if n == len(addresses) {
-		return nil, "", nil
+		return nil, next, nil
 	}
 	master := masters[addresses[n]]
-	keys, at, err := master.Scan(ctx, at, globSpecial.ReplaceAllString(s.keyPrefix, `\$0`)+"*", int64(limit)).Result()
-	if err != nil {
-		return nil, "", err
-	}
+	keys, position, err := master.Scan(ctx, at.position, globSpecial.ReplaceAllString(s.keyPrefix, `\$0`)+"*", int64(limit)).Result()
 	switch {
-	case at != 0:
-		next = fmt.Sprintf("%s %d", addresses[n], at)
+	case err != nil:
+		return nil, next, err
+	case position != 0:
+		next = cursor{address: addresses[n], position: position}
 	case n+1 < len(addresses):
-		next = addresses[n+1] + " 0"
+		next = cursor{address: addresses[n+1]}
 	}
-	page, err = s.getAll(ctx, master, keys, filter == driver.Claimed || filter == driver.Unknown)
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !s.holdsOperation(key) })
+	if skipRecorded {
+		keys = withoutRecorded(ctx, master, keys)
+	}
+	page, err = s.getAll(ctx, master, keys)
 	return page, next, err
 }
 
-// getAll fetches the entries for the given Redis keys, skipping keys that do not hold an operation.
-// If a pipelined read fails, getAll retries it individually, because the key's slot may be
-// migrating or the script may not be cached yet. With skipRecorded, the server does not send the
-// recorded responses, which make up most of the data.
-func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string, skipRecorded bool) ([]driver.Entry, error) {
+// withoutRecorded omits the keys that are known to hold a recorded response. A plain command costs the server
+// much less than a script.
+func withoutRecorded(ctx context.Context, master redis.Cmdable, keys []string) (others []string) {
+	pipe, states := master.Pipeline(), make([]*redis.StringCmd, len(keys))
+	for i, key := range keys {
+		states[i] = pipe.GetRange(ctx, key, 0, 3)
+	}
+	_, _ = pipe.Exec(ctx) // a key whose read has failed is kept
+	for i, key := range keys {
+		if states[i].Val() != "id2r" {
+			others = append(others, key)
+		}
+	}
+	return others
+}
+
+// getAll fetches the entries for the given Redis keys. If a pipelined read fails, getAll retries it
+// individually, because the key's slot may be migrating or the script may not be cached yet.
+func (s *Store) getAll(ctx context.Context, master redis.Cmdable, keys []string) ([]driver.Entry, error) {
 	const size = headerLength + driver.MaxListedData
-	keys = slices.DeleteFunc(keys, func(key string) bool { return !isListed(driver.ID(key[len(s.keyPrefix):])) })
 	if len(keys) == 0 {
 		return nil, nil
 	}
 	pipe := master.Pipeline()
 	replies := make([]*redis.Cmd, len(keys))
 	for i, key := range keys {
-		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size, skipRecorded)
+		replies[i] = pipe.EvalSha(ctx, s.get.sha, []string{key}, size)
 	}
 	// Ignore the pipeline's error. A failed read has a nil reply, and the loop below retries it.
 	_, _ = pipe.Exec(ctx)
@@ -100,9 +148,12 @@ func (s *Store) getAll(ctx context.Context, master *redis.Client, keys []string,
 	return page, nil
 }
 
-// isListed reports whether id is an operation's ID. The length check excludes keys that belong to
+// holdsOperation reports whether a Redis key is that of an operation. The length check excludes keys that belong to
 // another application whose prefix begins with this store's prefix.
-func isListed(id driver.ID) bool { return len(id) == 43 && driver.IsListed(id) }
+func (s *Store) holdsOperation(key string) bool {
+	id, ok := strings.CutPrefix(key, s.keyPrefix)
+	return ok && len(id) == 43 && driver.IsListed(driver.ID(id))
+}
 
 // globSpecial matches the characters that must be escaped to match literally in a SCAN pattern.
 var globSpecial = regexp.MustCompile(`[*?\[\]\\^-]`)

@@ -35,6 +35,10 @@ type Store struct {
 	states             sync.Map     // master address -> *masterState
 	connections        atomic.Int64 // number of connections opened so far
 
+	indexKey   string
+	noIndex    atomic.Pointer[string] // why the server can't have an index, or ""; nil until that is known
+	oneKeyOnly atomic.Bool            // the server rejects scripts with two keys
+
 	mu         sync.Mutex
 	closed     bool
 	newCluster func() *redis.ClusterClient // creates a Cluster client; nil once the topology is known
@@ -46,7 +50,7 @@ type Store struct {
 func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
 		swap: newScript(luaSwap), get: newScript(luaGet),
-		keyPrefix: keyPrefix, timeout: batch.Timeout{Duration: timeout},
+		keyPrefix: keyPrefix, indexKey: keyPrefix + string(indexID), timeout: batch.Timeout{Duration: timeout},
 		waitReplicas: c.WaitReplicas, requireNoeviction: c.RequireNoeviction,
 		declaredNoeviction: c.EvictionPolicy == noeviction, observed: observations{masters: map[string]masterInfo{}},
 	}

@@ -35,7 +35,12 @@ func (onceCmd) NoRetry() bool { return true }
 func (s *Store) eval(ctx context.Context, in *invocation) (any, error) {
 	reply, err := s.send(ctx, in.args)
 	if err != nil && redis.HasErrorPrefix(err, "NOSCRIPT") {
-		return s.send(ctx, append([]any{"eval", in.script.source}, in.args[2:]...))
+		reply, err = s.send(ctx, append([]any{"eval", in.script.source}, in.args[2:]...))
+	}
+	if err != nil && in.indexed && s.rejectsIndexKey(ctx, in.key, err) {
+		s.oneKeyOnly.Store(true)
+		in.removeIndex()
+		return s.eval(ctx, in)
 	}
 	return reply, err
 }
@@ -101,6 +106,13 @@ func serverReply(err error) string {
 		return reply.Error()
 	}
 	return ""
+}
+
+// isUnavailable reports whether err shows that the server can't run any command now.
+func isUnavailable(err error) bool {
+	reply := serverReply(err)
+	unreachable := err != nil && reply == ""
+	return unreachable || hasCode(reply, "BUSY", "LOADING")
 }
 
 // notAppliedCodes lists the error replies that prove Redis made no change. Other replies are

@@ -1,6 +1,8 @@
 package redisstore
 
 import (
+	"slices"
+
 	"github.com/redis/go-redis/v9"
 
 	"idemproxy/internal/store/driver"
@@ -20,7 +22,7 @@ const (
 	headerLength  = versionLength + 14
 )
 
-// A script is a Lua script that operates on one key, using only commands available in Redis 6.0.
+// A script is a Lua script that operates on one entry, using only commands available in Redis 6.0.
 type script struct {
 	source string
 	sha    string // SHA-1 of source, for EVALSHA
@@ -33,11 +35,12 @@ func newScript(source string) *script {
 
 // An invocation is a script with its key and arguments.
 type invocation struct {
-	script *script
-	args   []any // the EVALSHA command
+	script  *script
+	args    []any // the EVALSHA command
+	indexed bool  // the index is the second key
 
 	// args refers to these fields, because converting a value to an interface would allocate.
-	array                      [10]any
+	array                      [11]any
 	key, expected, next, value string
 	ttl                        int64
 }
@@ -54,6 +57,17 @@ func (in *invocation) with(args ...any) *invocation {
 	return in
 }
 
+// addIndex adds the index as the second key. It must be called before any argument is added.
+func (in *invocation) addIndex(key *string) {
+	in.with(key)
+	in.args[2], in.indexed = 2, true
+}
+
+// removeIndex undoes addIndex. It copies the arguments, because a batch may still refer to them.
+func (in *invocation) removeIndex() {
+	in.args, in.indexed = slices.Concat(in.args[:2], []any{1, &in.key}, in.args[5:]), false
+}
+
 // luaFail is prepended to every script. It defines the Lua function "fail", which converts an error
 // from redis.pcall into a reply for the client. Redis 6 prefixes the error code with a script
 // position, as in "@user_script: 5: -OOM …"; the function strips that prefix.
@@ -65,7 +79,7 @@ local function fail(e)
 end
 `
 
-// luaSwap implements Swap. Its arguments are:
+// luaSwap implements Swap. Its optional second key is the index. Its arguments are:
 //
 //	1  the expected version, or "" for a free ID
 //	2  the next version, or "" to delete the entry
@@ -79,12 +93,20 @@ end
 const luaSwap = `
 local function found(left, v) return {left, #v > 65536 and string.sub(v, 1, 40) or v, #v} end
 local seen, next, ttl, value = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
+local function written() -- follows the entry's write, so maxmemory can't reject SADD
+  local index = KEYS[2]
+  if index and redis.pcall('PTTL', index) ~= -2 then
+    local finished = next == '' or string.sub(next, 4, 4) == 'r'
+    if type(redis.pcall(finished and 'SREM' or 'SADD', index, key)) == 'table' then redis.pcall('DEL', index) end
+  end
+  return 1
+end
 local v = redis.pcall('GET', key)
 if not v then
   if next == '' then return 1 end
   if seen ~= '' then return 0 end
   local r = redis.pcall('SET', key, value, 'PX', ttl)
-  return r.err and fail(r) or 1
+  return r.err and fail(r) or written()
 end
 if type(v) == 'table' then return fail(v) end
 
@@ -101,7 +123,7 @@ end
 
 if next == '' then
   local r = redis.pcall('DEL', key)
-  return type(r) == 'table' and fail(r) or 1
+  return type(r) == 'table' and fail(r) or written()
 end
 if ARGV[5] then
   local left, lease, margin = redis.call('PTTL', key), tonumber(ARGV[5]), 0
@@ -122,7 +144,7 @@ if r.err and string.find(r.err, 'OOM', 1, true) then
   redis.call('PEXPIRE', key, ttl)
   r = redis.pcall('SET', key, value, 'PX', ttl)
 end
-return r.err and fail(r) or 1
+return r.err and fail(r) or written()
 `
 
 // luaTouch performs a write that is replicated but changes nothing. It returns the entry's version,
@@ -142,11 +164,10 @@ return redis.call('GETRANGE', KEYS[1], 0, 25)
 
 // luaGet returns an entry's remaining TTL in milliseconds, its value, and its size. The script
 // returns 0 if the entry does not exist. If the size exceeds the script's first argument, the value
-// is truncated to the header. If the second argument is 1, a recorded entry is reported as missing.
+// is truncated to the header.
 const luaGet = `
 local size, v = redis.pcall('STRLEN', key), nil
 if type(size) == 'table' then return fail(size) end
-if ARGV[2] == '1' and redis.call('GETRANGE', key, 3, 3) == 'r' then return 0 end
 if size > tonumber(ARGV[1]) then
   v = redis.call('GETRANGE', key, 0, 39)
 else

@@ -103,7 +103,7 @@ func TestForeignKeys(t *testing.T) {
 
 func TestCheck(t *testing.T) {
 	server := testenv.StartRedis(t)
-	c := withUser(t, server)
+	c := withUser(t, server, "+sadd", "+srem", "+sismember", "+sscan")
 	strict, declared := c, c
 	strict.RequireNoeviction = true
 	declared.RequireNoeviction, declared.EvictionPolicy = true, "noeviction"
@@ -126,8 +126,8 @@ func TestCheck(t *testing.T) {
 		}
 	}
 	set := func(name, value string) { must(t, server.Client().ConfigSet(t.Context(), name, value).Err()) }
-	check("INFO not permitted", []string{"does not report its maxmemory-policy (NOPERM"}, false, true)
-	withUser(t, server, "+info")
+	check("INFO not permitted", []string{"does not report its maxmemory-policy (NOPERM", "no index of unfinished keys, because the user lacks +info"}, false, true)
+	server.Do("acl", "setuser", "idemproxy", "+info")
 	check("no AOF, and CONFIG not permitted", []string{"AOF persistence turned off"}, true, true)
 	set("appendonly", "yes")
 	check("noeviction", nil, true, true)
