@@ -17,7 +17,7 @@ import (
 // Regular expressions that match the proxy's commands on the wire. The 43 characters are an
 // operation's ID, which excludes the claim on an internal entry.
 const (
-	claimCommand   = `[\w-]{43}\r\n\$0\r\n\r\n\$26\r\nid2c`
+	claimCommand   = `[\w-]{43}\r\n\$\d+\r\n\S+\.unfinished\r\n\$0\r\n\r\n\$26\r\nid2c`
 	releaseCommand = `\$26\r\nid2c.{22}\r\n\$0\r\n`
 )
 
