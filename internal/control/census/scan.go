@@ -2,6 +2,7 @@ package census
 
 import (
 	"context"
+	"errors"
 	"hash/maphash"
 	"maps"
 	"time"
@@ -29,7 +30,10 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 	cursor, renewed := s.cursor, time.Now()
 	for failures := 0; failures < maxAttempts; {
 		start, pause := time.Now(), pollInterval
-		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor, pageSize); err != nil {
+		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor, pageSize); errors.Is(err, driver.ErrInvalidCursor) {
+			cursor = "" // another version has stored it
+			clear(t.Routes)
+		} else if err != nil {
 			failures++
 		} else {
 			t.add(page)

@@ -175,7 +175,7 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 		settings = append(settings, fmt.Sprintf("%s, maxmemory-policy %s, replicas %s",
 			persistence, cmp.Or(info["maxmemory_policy"], "unknown"), cmp.Or(info["connected_slaves"], "unknown")))
 	}
-	if reason, _ := s.probeIndex(ctx); reason != "" {
+	if _, reason, _ := s.probeIndex(ctx); reason != "" {
 		settings = append(settings, "no index of unfinished keys, because "+reason)
 	}
 	return settings, warnings, nil

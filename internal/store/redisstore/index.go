@@ -15,9 +15,9 @@ import (
 // While the set exists, luaSwap keeps it up to date. A scan creates the set, adds the keys that it finds, and finally
 // adds the member ".complete". Without that member, List scans. Deleting the set is therefore always safe.
 //
-// A scan begins by adding a ticket, which consists of a random token and the server's run_id. It marks the set as
-// complete only if it has found its ticket on every page. Otherwise, either the set was deleted and has missed some
-// writes, or the server was replaced, after which a SCAN cursor skips keys.
+// A scan begins by adding a ticket, and marks the set as complete only if the ticket is still there at the end.
+// Otherwise, the set was deleted meanwhile and has missed some writes. A cursor skips keys after a restart or a
+// failover, so each listing's token ends with the server's run_id, and the listing starts over if that changes.
 const (
 	indexID driver.ID = ".unfinished"
 	// indexAddress replaces a master's address in the cursor for a page of the index.
@@ -28,21 +28,25 @@ const (
 const luaIndex = `
 local index = KEYS[1]
 local function runID() return string.match(redis.call('INFO', 'server'), 'run_id:(%w+)') or '' end
-local function ticket(token) return '.scan ' .. token .. runID() end
+local token = ARGV[1] or ''
+local ticket = '.scan ' .. token
+local function serverChanged() return string.sub(token, 23) ~= runID() end
 `
 
-// luaReadIndex returns a page of the index like SSCAN, or 0 if the index is incomplete. Its arguments are a cursor,
-// a count, and the token of a scan that begins now, or "". An index that is not read for 12 hours expires.
+// luaReadIndex returns a page of the index like SSCAN, 0 if the index is incomplete, or -1 if the server has changed.
+// Its arguments are the listing's token, 1 on its first page, a cursor, and a count. An index that is not read for
+// 12 hours expires.
 const luaReadIndex = luaIndex + luaCheckPreviousVersion + `
+if serverChanged() then return -1 end
 local hour = 3600000
 local complete = redis.call('SISMEMBER', index, '.complete') == 1
-if not complete and ARGV[3] ~= '' then
+if not complete and ARGV[2] == '1' then
   redis.call('SREM', index, '') -- at maxmemory Redis rejects SADD only if it is the first write
-  redis.call('SADD', index, ticket(ARGV[3]))
+  redis.call('SADD', index, ticket)
 end
 if redis.call('PTTL', index) < 11 * hour then redis.call('PEXPIRE', index, 12 * hour) end
 if not complete then return 0 end
-local page = redis.call('SSCAN', index, ARGV[1], 'COUNT', ARGV[2])
+local page = redis.call('SSCAN', index, ARGV[3], 'COUNT', ARGV[4])
 for _, member in ipairs(page[2]) do
   if string.sub(member, 1, 6) == '.scan ' then redis.call('SREM', index, member) end
 end
@@ -52,7 +56,8 @@ return page
 // luaSyncIndex adds or removes each of its further keys, according to that key's current state. Its optional arguments
 // are a scan's token, and 1 on the scan's last page. It returns 0 if the index or that scan's ticket is missing.
 const luaSyncIndex = luaIndex + `
-if redis.call('SISMEMBER', index, ARGV[1] and ticket(ARGV[1]) or '.complete') == 0 then return 0 end
+if ARGV[1] and serverChanged() then return 0 end
+if redis.call('SISMEMBER', index, ARGV[1] and ticket or '.complete') == 0 then return 0 end
 redis.call('SREM', index, '') -- see luaReadIndex
 for i = 2, #KEYS do
   local state = redis.pcall('GETRANGE', KEYS[i], 0, 3)
@@ -65,28 +70,27 @@ return 1
 // listUnfinished returns a page that includes the claims and unknown outcomes. It reads the index if that is
 // complete. Otherwise, it scans, and builds the index if the server allows it.
 func (s *Store) listUnfinished(ctx context.Context, at cursor, limit int) ([]driver.Entry, cursor, error) {
-	var newScan string
-	if at == (cursor{}) {
+	first := at == cursor{}
+	if first {
 		var err error
-		if newScan, err = s.beginListing(ctx); err != nil {
+		if at.token, err = s.beginListing(ctx); err != nil {
 			return nil, cursor{}, err
 		}
-		at.token = newScan
 	}
-	if at.token == "" && at.address != indexAddress {
+	if at.token == "" {
 		return s.scan(ctx, at, limit, true)
 	}
 	var position uint64 // a scan switches to the start of the index if another scan has completed it
 	if at.address == indexAddress {
 		position = at.position
 	}
-	reply, err := s.client().Eval(ctx, luaReadIndex, []string{s.indexKey, s.key(driver.PreviousCensusID)}, position, limit, newScan).Result()
+	reply, err := s.client().Eval(ctx, luaReadIndex, []string{s.indexKey, s.key(driver.PreviousCensusID)}, at.token, first, position, limit).Result()
 	switch page, _ := reply.([]any); {
 	case len(page) == 2:
-		return s.readIndexPage(ctx, page)
+		return s.readIndexPage(ctx, page, at.token)
 	case isUnavailable(err):
 		return nil, cursor{}, err
-	case at.address == indexAddress: // the index was deleted during the listing
+	case reply == int64(-1), at.address == indexAddress: // the server or the index was replaced during the listing
 		return s.listUnfinished(ctx, cursor{}, limit)
 	case err != nil:
 		s.noIndex.Store(new(describeRejection(err)))
@@ -94,16 +98,16 @@ func (s *Store) listUnfinished(ctx context.Context, at cursor, limit int) ([]dri
 	return s.scanIntoIndex(ctx, at, limit)
 }
 
-// beginListing returns the token for a scan, or "" if the server can't have an index.
+// beginListing returns the token for a listing, or "" if the server can't have an index.
 func (s *Store) beginListing(ctx context.Context) (token string, err error) {
-	reason, err := s.probeIndex(ctx)
+	runID, reason, err := s.probeIndex(ctx)
 	if reason == reasonRouted { // any index dates from before the server was sharded, and has missed writes since
 		s.client().Del(ctx, s.indexKey)
 	}
 	if err != nil || reason != "" {
 		return "", err
 	}
-	return string(driver.NewToken()), nil
+	return string(driver.NewToken()) + runID, nil
 }
 
 // scanIntoIndex is like scan, and adds the page's unfinished keys to the index.
@@ -121,13 +125,13 @@ func (s *Store) scanIntoIndex(ctx context.Context, at cursor, limit int) ([]driv
 	case synced:
 		next.token = at.token
 	default:
-		next.token = string(driver.NewToken()) // has no ticket, so this scan can't complete the index
+		next.token = string(driver.NewToken()) + at.token[min(len(at.token), driver.TokenLength):] // has no ticket, so this scan can't complete the index
 	}
 	return page, next, nil
 }
 
 // readIndexPage returns the entries for a reply to SSCAN, and removes the members that have expired or completed.
-func (s *Store) readIndexPage(ctx context.Context, reply []any) (page []driver.Entry, next cursor, err error) {
+func (s *Store) readIndexPage(ctx context.Context, reply []any, token string) (page []driver.Entry, next cursor, err error) {
 	members, _ := reply[1].([]any)
 	var keys []string
 	for _, member := range members {
@@ -142,7 +146,7 @@ func (s *Store) readIndexPage(ctx context.Context, reply []any) (page []driver.E
 		s.syncIndex(ctx, keys) // after a failure, the next listing tries again
 	}
 	if position, _ := reply[0].(string); position != "0" {
-		next, err = parseCursor(indexAddress + " " + position)
+		next, err = parseCursor(indexAddress + " " + position + " " + token)
 	}
 	return page, next, err
 }

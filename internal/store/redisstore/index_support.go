@@ -44,8 +44,8 @@ func (s *Store) isCluster() bool {
 	return ok
 }
 
-// probeIndex returns why the server can't have an index, or "" if it can. It writes nothing.
-func (s *Store) probeIndex(ctx context.Context) (reason string, err error) {
+// probeIndex returns the server's run_id, and the reason why it can't have an index, or "" if it can. It writes nothing.
+func (s *Store) probeIndex(ctx context.Context) (runID, reason string, err error) {
 	var replies []redis.Cmder
 	if s.updatesIndex() {
 		pipe := s.client().Pipeline()
@@ -56,8 +56,8 @@ func (s *Store) probeIndex(ctx context.Context) (reason string, err error) {
 	}
 	runIDs := map[string]bool{}
 	for _, reply := range replies {
-		id, _ := reply.(*redis.Cmd).Text()
-		runIDs[id] = true
+		runID, _ = reply.(*redis.Cmd).Text()
+		runIDs[runID] = true
 	}
 	switch {
 	case s.isCluster(): // the pipeline's connection may just have revealed that
@@ -65,7 +65,7 @@ func (s *Store) probeIndex(ctx context.Context) (reason string, err error) {
 	case s.oneKeyOnly.Load():
 		reason = reasonOneKey
 	case isUnavailable(err):
-		return "", err
+		return "", "", err
 	case err != nil:
 		reason = describeRejection(err)
 	case len(runIDs) > 1:
@@ -74,7 +74,7 @@ func (s *Store) probeIndex(ctx context.Context) (reason string, err error) {
 		reason = reasonNoRunID
 	}
 	s.noIndex.Store(&reason)
-	return reason, nil
+	return runID, reason, nil
 }
 
 // describeRejection returns the reason for an error reply to one of the index's scripts. The result is constant
@@ -102,7 +102,7 @@ func (s *Store) checkIndex(ctx context.Context) []driver.Warning {
 		s.client().Del(ctx, s.indexKey)
 	}
 	if s.noIndex.Load() == nil {
-		_, _ = s.probeIndex(ctx) // after a failure, the next check tries again
+		_, _, _ = s.probeIndex(ctx) // after a failure, the next check tries again
 	}
 	if reason := s.noIndex.Load(); reason != nil && *reason != "" {
 		return []driver.Warning{{Text: fmt.Sprintf(msgNoIndex, *reason), Advisory: true}}

@@ -171,25 +171,26 @@ func TestIndexDeletedWhileItIsRead(t *testing.T) {
 	f.wantAll(append(first, rest...))
 }
 
-func TestInterruptedScanDoesNotCompleteIndex(t *testing.T) {
-	for name, interrupt := range map[string]func(*indexFixture){
-		"set replaced": func(f *indexFixture) {
-			f.server.Do("del", indexKey)
-			f.list("", 1)
-		},
-		"server replaced": func(f *indexFixture) {
-			f.server.Kill()
-			f.server.Restart()
-			f.connect(configFor(f.server.Addr()))
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newIndexFixture(t, "--appendonly", "yes", "--appendfsync", "always")
-			_, cursor := f.list("", 10)
-			interrupt(f)
-			f.list(cursor, allPages)
-			f.wantRebuild()
-		})
+func TestScanDoesNotCompleteReplacedIndex(t *testing.T) {
+	f := newIndexFixture(t)
+	_, cursor := f.list("", 10)
+	f.server.Do("del", indexKey)
+	f.list("", 1)
+	f.list(cursor, allPages)
+	f.wantRebuild()
+}
+
+func TestListingStartsOverOnAnotherServer(t *testing.T) {
+	f := newIndexFixture(t, "--appendonly", "yes", "--appendfsync", "always")
+	f.claim(200)
+	for range 2 { // first a scan, and then the index
+		first, cursor := f.list("", 10)
+		f.server.Kill()
+		f.server.Restart()
+		f.connect(configFor(f.server.Addr()))
+		rest, _ := f.list(cursor, allPages)
+		f.wantAll(append(first, rest...))
+		f.wantClaims(false)
 	}
 }
 
@@ -235,7 +236,7 @@ func TestPreviousVersionSuspendsIndex(t *testing.T) {
 			f.wantClaims(true)
 			wantNoIndex(t, f.Store, "idemproxy 0.6")
 		}
-		f.server.Do("expire", prefix+string(driver.PreviousCensusID), 56*60) // four minutes later
+		f.server.Do("expire", prefix+string(driver.PreviousCensusID), 48*60) // twelve minutes later
 		f.wantRebuild()
 	}
 }

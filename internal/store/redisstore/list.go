@@ -19,7 +19,7 @@ import (
 type cursor struct {
 	address  string // of a master, or indexAddress
 	position uint64 // for SCAN or SSCAN
-	token    string // identifies a scan; empty if the server can't have an index
+	token    string // identifies the listing and its server; empty if the server can't have an index
 }
 
 func parseCursor(text string) (c cursor, err error) {
