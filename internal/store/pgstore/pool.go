@@ -21,6 +21,11 @@ const (
 	// hostTimeout is the connection timeout per host if the URL lists several hosts. The hosts are
 	// tried one after another.
 	hostTimeout = 2 * time.Second
+
+	// A connection that has been unused for idleTime is closed by the pool's next check. Each check changes which
+	// connection is used first, so with a period below idleTime, spare connections would take turns and stay open.
+	idleTime        = 10 * time.Second
+	idleCheckPeriod = 15 * time.Second
 )
 
 // Known URL parameters.
@@ -50,6 +55,9 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 		return nil, err
 	}
 	pool.MaxConns = int32(c.MaxConns)
+	if err := setIdleDefaults(pool); err != nil {
+		return nil, err
+	}
 	// Connections that were opened together must not expire together, or calls would wait for a handshake.
 	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
 	// Do not ping connections before use. If a connection is broken, Store.run retries the
@@ -78,6 +86,22 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 		return err
 	}
 	return pgxpool.NewWithConfig(context.Background(), pool)
+}
+
+// setIdleDefaults makes the pool close spare connections soon, unless the URL says otherwise. The server's
+// connections are shared with the other instances, and often with the service.
+func setIdleDefaults(pool *pgxpool.Config) error {
+	given, err := pgconn.ParseConfig(pool.ConnString()) // unlike pgxpool, pgconn keeps the pool's parameters
+	if err != nil {
+		return errors.New("invalid PostgreSQL URL; use " + urlForm) // err may quote a password
+	}
+	if given.RuntimeParams["pool_max_conn_idle_time"] == "" {
+		pool.MaxConnIdleTime = idleTime
+	}
+	if given.RuntimeParams["pool_health_check_period"] == "" {
+		pool.HealthCheckPeriod = idleCheckPeriod
+	}
+	return nil
 }
 
 // parse builds the pool configuration from the URL and credentials, reading them from files if
