@@ -207,6 +207,7 @@ const conditions = {
   resend: ["warn", "not resending", "Unknown outcomes have been held instead of resent"],
   data_loss: ["bad", "data lost", "Retries may have been executing again"],
   capacity: ["warn", "store nearly full", "The store has been nearly full"],
+  store_connections: ["warn", "connection limit", "The store has had no free connections"],
   config_refused: ["warn", "configuration rejected", "The configuration has been out of date"],
 };
 

@@ -76,13 +76,25 @@ func (s *Store) Usage() (usage []driver.Usage) {
 // With Redis Cluster, it also verifies that each master accepts claims. Each step has its own
 // timeout, because the number of round trips grows with the number of masters.
 func (s *Store) Check(ctx context.Context) ([]driver.Warning, error) {
+	return s.checkWith(ctx, s.tryClaim)
+}
+
+// CheckReadOnly is like Check, but verifies only that each master of a Cluster answers a read.
+func (s *Store) CheckReadOnly(ctx context.Context) ([]driver.Warning, error) {
+	return s.checkWith(ctx, func(ctx context.Context, id driver.ID) error {
+		_, err := s.Get(ctx, id)
+		return err
+	})
+}
+
+func (s *Store) checkWith(ctx context.Context, probe func(context.Context, driver.ID) error) ([]driver.Warning, error) {
 	discovery, cancel := context.WithTimeout(ctx, 2*s.timeout.Duration)
 	defer cancel()
 	masters, err := s.masters(discovery)
 	if err != nil {
 		return nil, fmt.Errorf("find masters: %w", err)
 	}
-	failure := s.probeMasters(ctx, len(masters))
+	failure := s.probeMasters(ctx, len(masters), probe)
 	var warnings []driver.Warning
 	for _, client := range masters { // check every master even after a failure, so that no result goes stale
 		found, err := s.checkMaster(ctx, client)

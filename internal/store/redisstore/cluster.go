@@ -82,14 +82,14 @@ func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 	return masters, err
 }
 
-// probeMasters creates and deletes a claim on each master of a Cluster. For other topologies it
+// probeMasters calls probe with an unused ID on each master of a Cluster. For other topologies it
 // does nothing, because the regular health probe already reaches the only master.
-func (s *Store) probeMasters(ctx context.Context, masters int) error {
+func (s *Store) probeMasters(ctx context.Context, masters int, probe func(context.Context, driver.ID) error) error {
 	cluster, ok := s.client().(*redis.ClusterClient)
 	if !ok {
 		return nil
 	}
-	var claims errgroup.Group
+	var probes errgroup.Group
 	tried := map[string]bool{}
 	// Generate random IDs to find one for each master. The number of tries is limited because a
 	// {hash tag} in the key prefix maps every ID to the same master.
@@ -104,14 +104,14 @@ func (s *Store) probeMasters(ctx context.Context, masters int) error {
 			continue
 		}
 		tried[addr] = true
-		claims.Go(func() error {
-			if err := s.tryClaim(ctx, id); err != nil {
+		probes.Go(func() error {
+			if err := probe(ctx, id); err != nil {
 				return fmt.Errorf("master %s does not accept claims: %w", addr, err)
 			}
 			return nil
 		})
 	}
-	return claims.Wait()
+	return probes.Wait()
 }
 
 func (s *Store) tryClaim(ctx context.Context, id driver.ID) error {
