@@ -47,6 +47,10 @@ func TestConnectionLimitIsReported(t *testing.T) {
 		})
 		p.AwaitLog(t, "store connection limit reached")
 	}
+	for _, pending := range sendConcurrently(running, newPayments(20)) {
+		pending.Wait(t).WantFresh(t, 201)
+	}
+	running.AwaitMetrics(t, map[string]float64{`store_failures_total{op="claim"}`: 0, `store_failures_total{op="complete"}`: 0})
 }
 
 // slowDownInserts makes claims overlap, so that they need several connections.
