@@ -244,8 +244,8 @@ tests:
       - expr: 'ALERTS{alertname="IdemproxyStoreDown",alertstate="firing"}'
         eval_time: 15m
         exp_samples:
-          - {labels: 'ALERTS{alertname="IdemproxyStoreDown", alertstate="firing", severity="critical", job="reads", instance="a"}', value: 1}
-          - {labels: 'ALERTS{alertname="IdemproxyStoreDown", alertstate="firing", severity="critical", job="writes", instance="a"}', value: 1}
+          - {labels: 'ALERTS{alertname="IdemproxyStoreDown", alertstate="firing", severity="critical", job="reads"}', value: 1}
+          - {labels: 'ALERTS{alertname="IdemproxyStoreDown", alertstate="firing", severity="critical", job="writes"}', value: 1}
       - expr: 'sum by (job, op) (ALERTS{alertname="IdemproxyStoreDegraded",alertstate="firing"})'
         eval_time: 15m
         exp_samples:
@@ -329,9 +329,9 @@ tests:
       - alertname: IdemproxyStoreDown
         eval_time: 5m
         exp_alerts:
-          - exp_labels: {job: p, instance: a, severity: critical}
+          - exp_labels: {job: p, severity: critical}
             exp_annotations:
-              summary: 'a cannot claim keys or record responses: the store is down, slow, full or unsafe.'
+              summary: 'p cannot claim keys or record responses on 1 of its instances: the store is down, slow, full or unsafe.'
               description: >-
                 Clients get 503 store_unavailable, and routes with on_store_failure: pass-through forward requests UNGUARDED. First restore
                 the store. Do not restart the proxy: it may hold responses that are not yet stored. If IdemproxyStoreDataLoss also fires,
@@ -397,3 +397,61 @@ tests:
       - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
         eval_time: 71m
         exp_samples: []
+
+  # The tests above cover series without a namespace label.
+  - name: a fault of many sidecars fires one alert, and only IdemproxyInstanceDown fires for each of them
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_store_unavailable{namespace="production",job="store",instance="a"}', values: '1x10'}
+      - {series: 'idemproxy_store_unavailable{namespace="production",job="store",instance="b"}', values: '1x10'}
+      - {series: 'idemproxy_store_unavailable{namespace="production",job="store",instance="c"}', values: '1x10'}
+      - {series: 'idemproxy_rejects_total{namespace="production",job="load",instance="a",reason="overloaded"}', values: '0+1x10'}
+      - {series: 'idemproxy_rejects_total{namespace="production",job="load",instance="b",reason="overloaded"}', values: '0+1x10'}
+      - {series: 'idemproxy_rejects_total{namespace="production",job="load",instance="c",reason="overloaded"}', values: '0+1x10'}
+      - {series: 'idemproxy_config_last_reload_rejected{namespace="production",job="reload",instance="a"}', values: '1x10'}
+      - {series: 'idemproxy_config_last_reload_rejected{namespace="production",job="reload",instance="b"}', values: '1x10'}
+      - {series: 'idemproxy_config_last_reload_rejected{namespace="production",job="reload",instance="c"}', values: '1x10'}
+      - {series: 'idemproxy_jwks_fetches_total{namespace="production",job="auth",instance="a",result="failure"}', values: '0+1x10'}
+      - {series: 'idemproxy_jwks_fetches_total{namespace="production",job="auth",instance="b",result="failure"}', values: '0+1x10'}
+      - {series: 'idemproxy_jwks_fetches_total{namespace="production",job="auth",instance="c",result="failure"}', values: '0+1x10'}
+      - {series: 'idemproxy_not_ready{namespace="production",job="unready",instance="a"}', values: '1x10'}
+      - {series: 'idemproxy_not_ready{namespace="production",job="unready",instance="b"}', values: '1x10'}
+      - {series: 'idemproxy_not_ready{namespace="production",job="unready",instance="c"}', values: '1x10'}
+      - {series: 'idemproxy_rejects_total{namespace="production",job="auth",instance="a",route="pay",reason="identity_unavailable"}', values: '0+1x10'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, namespace, job) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyStoreDown", namespace="production", job="store"}', value: 1}
+          - {labels: '{alertname="IdemproxyOverloaded", namespace="production", job="load"}', value: 1}
+          - {labels: '{alertname="IdemproxyReloadRejected", namespace="production", job="reload"}', value: 1}
+          - {labels: '{alertname="IdemproxyAuthUnavailable", namespace="production", job="auth"}', value: 1}
+          - {labels: '{alertname="IdemproxyInstanceDown", namespace="production", job="unready"}', value: 3}
+
+  - name: healthy sidecars do not hide one that cannot reach the store
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_store_failures_total{namespace="production",job="p",instance="a",op="claim"}', values: '0+60x10'}
+      - {series: 'idemproxy_store_duration_seconds_count{namespace="production",job="p",instance="a",op="claim"}', values: '0+60x10'}
+      - {series: 'idemproxy_store_duration_seconds_count{namespace="production",job="p",instance="b",op="claim"}', values: '0+60000x10'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, namespace, job) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyStoreDown", namespace="production", job="p"}', value: 1}
+
+  - name: a healthy staging does not hide production
+    interval: 1m
+    input_series:
+      - {series: 'idemproxy_build_info{namespace="production",job="gone",instance="a"}', values: '1x2 stale'}
+      - {series: 'idemproxy_build_info{namespace="staging",job="gone",instance="a"}', values: '1x10'}
+      - {series: 'idemproxy_unknown_outcomes_total{namespace="production",job="p",instance="a",route="pay"}', values: '0+60x10'}
+      - {series: 'idemproxy_requests_total{namespace="production",job="p",instance="a",route="pay"}', values: '0+60x10'}
+      - {series: 'idemproxy_requests_total{namespace="staging",job="p",instance="a",route="pay"}', values: '0+60000x10'}
+    promql_expr_test:
+      - expr: 'sum by (alertname, namespace, job) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="IdemproxyNoInstances", namespace="production", job="gone"}', value: 1}
+          - {labels: '{alertname="IdemproxyUnknownOutcome", namespace="production", job="p"}', value: 1}
+          - {labels: '{alertname="IdemproxyManyUnknownOutcomes", namespace="production", job="p"}', value: 1}

@@ -86,6 +86,17 @@ func TestAlertsHaveRunbooks(t *testing.T) {
 	}
 }
 
+func TestAlertsKeepServicesApart(t *testing.T) {
+	grouping := regexp.MustCompile(`\b(?:by|on) \(([^)]*)\)`)
+	for _, a := range alerts(t) {
+		for _, m := range grouping.FindAllStringSubmatch(a.Expr, -1) {
+			if !strings.HasPrefix(m[1], "namespace, job") {
+				t.Errorf("%s: got %q, want namespace and job as the first labels", a.Alert, m[0])
+			}
+		}
+	}
+}
+
 // headingAnchors returns the GitHub-style anchors of the headings in a Markdown page.
 func headingAnchors(page string) map[string]bool {
 	found := make(map[string]bool)
@@ -104,6 +115,7 @@ type panel struct {
 	GridPos struct{ H, W, X, Y int }
 	Targets []struct {
 		Expr       string            `json:"expr"`
+		Legend     string            `json:"legendFormat"`
 		Datasource map[string]string `json:"datasource"`
 	} `json:"targets"`
 }
@@ -121,6 +133,7 @@ func TestDashboard(t *testing.T) {
 		t.Fatal(err)
 	}
 	ids, titles, queries := make(map[int]bool), make(map[string]bool), "groups:\n- name: the queries of deploy/grafana/idemproxy.json\n  rules:\n"
+	aggregation := regexp.MustCompile(`\b(sum|min|max|count)\b`)
 	for _, p := range board.Panels {
 		if ids[p.ID] || titles[p.Title] || p.ID == 0 || p.Title == "" {
 			t.Errorf("panel %d %q has a missing or duplicate ID or title", p.ID, p.Title)
@@ -135,6 +148,12 @@ func TestDashboard(t *testing.T) {
 		for i, target := range p.Targets {
 			if target.Datasource["uid"] != "${datasource}" {
 				t.Errorf("panel %q uses data source %v, want ${datasource}", p.Title, target.Datasource)
+			}
+			if strings.Count(target.Expr, "{") != strings.Count(target.Expr, `{namespace=~"$namespace",job=~"$job"`) {
+				t.Errorf("panel %q ignores the namespace or job filter: %s", p.Title, target.Expr)
+			}
+			if !aggregation.MatchString(target.Expr) || strings.Contains(target.Legend, "{{instance}}") {
+				t.Errorf("panel %q draws a line for each instance, which is unreadable with 100 pods: %s", p.Title, target.Expr)
 			}
 			queries += fmt.Sprintf("  - record: panel_%d_%d\n    expr: %s\n", p.ID, i, quote(t, substituteVariables(target.Expr)))
 		}
@@ -152,7 +171,7 @@ func TestDashboard(t *testing.T) {
 
 // substituteVariables replaces Grafana variables in query with sample values.
 func substituteVariables(query string) string {
-	return strings.NewReplacer("$__rate_interval", "5m", "$job", ".*", "$route", ".*").Replace(query)
+	return strings.NewReplacer("$__rate_interval", "5m", "$namespace", ".*", "$job", ".*", "$route", ".*").Replace(query)
 }
 
 func quote(t *testing.T, s string) string {
@@ -182,7 +201,7 @@ func TestQueriesUseExistingMetrics(t *testing.T) {
 				continue
 			}
 			for _, l := range matcher.FindAllStringSubmatch(m[3], -1) {
-				if l[1] == "job" || l[1] == "instance" || l[1] == "le" {
+				if l[1] == "namespace" || l[1] == "job" || l[1] == "instance" || l[1] == "le" {
 					continue
 				}
 				if values[l[1]] == nil {

@@ -3,13 +3,16 @@
 # with the full procedure. To turn these into links, substitute the URL at which you host that page:
 #   sed -i 's|runbook: docs/operations/troubleshooting.md|runbook_url: https://wiki.example.com/idemproxy/operations.md|' rules.yaml
 # The thresholds assume steady traffic; tune them for your service.
+#
+# An alert describes a service, which is identified by the labels namespace (if present) and job. Only IdemproxyInstanceDown
+# fires for each instance.
 groups:
   - name: idemproxy
     rules:
       - alert: IdemproxyNoInstances
         expr: |
-          group by (job) (last_over_time(idemproxy_build_info[1d]))
-            unless group by (job) (idemproxy_build_info unless on (job, instance) idemproxy_not_ready == 1)
+          group by (namespace, job) (last_over_time(idemproxy_build_info[1d]))
+            unless group by (namespace, job) (idemproxy_build_info unless on (namespace, job, instance) idemproxy_not_ready == 1)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -21,7 +24,7 @@ groups:
 
       - alert: IdemproxyInstanceDown
         expr: |
-          (up == 0 and on (job, instance) last_over_time(idemproxy_build_info[1d]))
+          (up == 0 and on (namespace, job, instance) last_over_time(idemproxy_build_info[1d]))
             or idemproxy_not_ready == 1
         for: 2m
         labels: {severity: warning}
@@ -35,10 +38,10 @@ groups:
       # The gauge includes the requests of a crashed instance. The counters don't have to wait for a scan of the store.
       - alert: IdemproxyUnknownOutcome
         expr: |
-          max by (job, route) (idemproxy_unresolved_keys) > 0
-            or sum by (job, route) (increase(idemproxy_unknown_outcomes_total[15m])) > 0
-            or sum by (job, route) (increase(idemproxy_conflicts_total{reason="outcome_unknown"}[15m])) > 0
-            or sum by (job, route) (increase(idemproxy_lost_leases_total[15m])) > 0
+          max by (namespace, job, route) (idemproxy_unresolved_keys) > 0
+            or sum by (namespace, job, route) (increase(idemproxy_unknown_outcomes_total[15m])) > 0
+            or sum by (namespace, job, route) (increase(idemproxy_conflicts_total{reason="outcome_unknown"}[15m])) > 0
+            or sum by (namespace, job, route) (increase(idemproxy_lost_leases_total[15m])) > 0
         for: 0m
         labels: {severity: warning}
         annotations:
@@ -53,9 +56,9 @@ groups:
       # Webhook, release and resend routes recover when the client retries, so they get only the warning above.
       - alert: IdemproxyManyUnknownOutcomes
         expr: |
-          sum by (job, route) (rate(idemproxy_unknown_outcomes_total[5m]))
-            > 0.01 * sum by (job, route) (rate(idemproxy_requests_total{outcome!="passed_through"}[5m]))
-            unless min by (job, route) (idemproxy_forwards_unknown_retries) == 1
+          sum by (namespace, job, route) (rate(idemproxy_unknown_outcomes_total[5m]))
+            > 0.01 * sum by (namespace, job, route) (rate(idemproxy_requests_total{outcome!="passed_through"}[5m]))
+            unless min by (namespace, job, route) (idemproxy_forwards_unknown_retries) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -67,8 +70,8 @@ groups:
 
       - alert: IdemproxyRecoveryFailing
         expr: |
-          sum by (job, route) (increase(idemproxy_lookup_checks_total{result="failing"}[15m])) > 0
-            or sum by (job, route) (increase(idemproxy_missing_operation_ids_total[10m])) > 0
+          sum by (namespace, job, route) (increase(idemproxy_lookup_checks_total{result="failing"}[15m])) > 0
+            or sum by (namespace, job, route) (increase(idemproxy_missing_operation_ids_total[10m])) > 0
         for: 0m
         labels: {severity: warning}
         annotations:
@@ -80,7 +83,7 @@ groups:
 
       # The window is no longer than `for`, so a slow restart, which clients survive by retrying, does not fire this alert.
       - alert: IdemproxyUpstreamDown
-        expr: sum by (job, route) (rate(idemproxy_rejects_total{reason="upstream_unreachable"}[3m])) > 0
+        expr: sum by (namespace, job, route) (rate(idemproxy_rejects_total{reason="upstream_unreachable"}[3m])) > 0
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -94,13 +97,13 @@ groups:
       # be at least twice that of the previous hour, or 5%.
       - alert: IdemproxyManyRecordedErrors
         expr: |
-          sum by (job, route) (increase(idemproxy_recorded_errors_total[5m])) > 20
-            and sum by (job, route) (rate(idemproxy_recorded_errors_total[5m]))
-              > 0.005 * sum by (job, route) (rate(idemproxy_requests_total{outcome="executed"}[5m]))
-            unless sum by (job, route) (rate(idemproxy_recorded_errors_total[5m]))
-              / sum by (job, route) (rate(idemproxy_requests_total{outcome="executed"}[5m]))
-              < clamp_max(2 * sum by (job, route) (rate(idemproxy_recorded_errors_total[1h] offset 5m))
-                / sum by (job, route) (rate(idemproxy_requests_total{outcome="executed"}[1h] offset 5m)), 0.05)
+          sum by (namespace, job, route) (increase(idemproxy_recorded_errors_total[5m])) > 20
+            and sum by (namespace, job, route) (rate(idemproxy_recorded_errors_total[5m]))
+              > 0.005 * sum by (namespace, job, route) (rate(idemproxy_requests_total{outcome="executed"}[5m]))
+            unless sum by (namespace, job, route) (rate(idemproxy_recorded_errors_total[5m]))
+              / sum by (namespace, job, route) (rate(idemproxy_requests_total{outcome="executed"}[5m]))
+              < clamp_max(2 * sum by (namespace, job, route) (rate(idemproxy_recorded_errors_total[1h] offset 5m))
+                / sum by (namespace, job, route) (rate(idemproxy_requests_total{outcome="executed"}[1h] offset 5m)), 0.05)
         for: 0m
         labels: {severity: warning}
         annotations:
@@ -113,18 +116,21 @@ groups:
 
       # After a failed claim, each key is read first. Reads and claims are compared separately, because when only writes fail,
       # exactly half of both together would. Failures don't count if requests have waited them out.
+      # Each instance is evaluated separately, so that healthy instances don't hide one that is cut off.
       - alert: IdemproxyStoreDown
         expr: |
-          sum by (job, instance) (sum by (job, instance, op) (rate(idemproxy_store_failures_total{op=~"claim|get"}[2m]))
-            > 0.5 * sum by (job, instance, op) (rate(idemproxy_store_duration_seconds_count{op=~"claim|get"}[2m])))
-            unless (sum by (job, instance) (rate(idemproxy_waits_total{reason="store"}[2m])) > 0
-              unless sum by (job, instance) (rate(idemproxy_rejects_total{reason="store_unavailable"}[2m])) > 0)
-            or max by (job, instance) (idemproxy_store_unavailable) == 1
-            or sum by (job, instance) (idemproxy_unrecorded) > 0
+          count by (namespace, job) (
+            sum by (namespace, job, instance) (sum by (namespace, job, instance, op) (rate(idemproxy_store_failures_total{op=~"claim|get"}[2m]))
+              > 0.5 * sum by (namespace, job, instance, op) (rate(idemproxy_store_duration_seconds_count{op=~"claim|get"}[2m])))
+              unless (sum by (namespace, job, instance) (rate(idemproxy_waits_total{reason="store"}[2m])) > 0
+                unless sum by (namespace, job, instance) (rate(idemproxy_rejects_total{reason="store_unavailable"}[2m])) > 0)
+              or max by (namespace, job, instance) (idemproxy_store_unavailable) == 1
+              or sum by (namespace, job, instance) (idemproxy_unrecorded) > 0
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} cannot claim keys or record responses: the store is down, slow, full or unsafe.'
+          summary: '{{ $labels.job }} cannot claim keys or record responses on {{ $value }} of its instances: the store is down, slow, full or unsafe.'
           description: >-
             Clients get 503 store_unavailable, and routes with on_store_failure: pass-through forward requests UNGUARDED. First restore the
             store. Do not restart the proxy: it may hold responses that are not yet stored. If IdemproxyStoreDataLoss also fires, follow
@@ -134,12 +140,12 @@ groups:
       # IdemproxyStoreDown reports an outage. The windows are shorter than `for`, so its failures age out before this alert can fire.
       - alert: IdemproxyStoreDegraded
         expr: |
-          (sum by (job, op) (increase(idemproxy_store_failures_total{op=~"claim|get|renew|complete|release|shared"}[5m]))
-            > 0.01 * sum by (job, op) (increase(idemproxy_store_duration_seconds_count{op=~"claim|get|renew|complete|release|shared"}[5m]))
-            or histogram_quantile(0.99, sum by (job, op, le) (rate(idemproxy_store_duration_seconds_bucket{op=~"claim|complete"}[5m]))) > 0.25
-            or label_replace(time() - max by (job) (idemproxy_unresolved_scan_timestamp_seconds) > 3000
-              and on (job) idemproxy_unresolved_scan_timestamp_seconds offset 20m, "op", "list", "", ""))
-            unless on (job) min_over_time(idemproxy_store_unavailable[2m]) == 1
+          (sum by (namespace, job, op) (increase(idemproxy_store_failures_total{op=~"claim|get|renew|complete|release|shared"}[5m]))
+            > 0.01 * sum by (namespace, job, op) (increase(idemproxy_store_duration_seconds_count{op=~"claim|get|renew|complete|release|shared"}[5m]))
+            or histogram_quantile(0.99, sum by (namespace, job, op, le) (rate(idemproxy_store_duration_seconds_bucket{op=~"claim|complete"}[5m]))) > 0.25
+            or label_replace(time() - max by (namespace, job) (idemproxy_unresolved_scan_timestamp_seconds) > 3000
+              and on (namespace, job) idemproxy_unresolved_scan_timestamp_seconds offset 20m, "op", "list", "", ""))
+            unless on (namespace, job) min_over_time(idemproxy_store_unavailable[2m]) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -150,7 +156,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#the-store-is-slow
 
       - alert: IdemproxyStoreEvictions
-        expr: max by (job) (increase(idemproxy_store_evicted_keys_total[15m])) > 0
+        expr: max by (namespace, job) (increase(idemproxy_store_evicted_keys_total[15m])) > 0
         for: 0m
         labels: {severity: critical}
         annotations:
@@ -161,7 +167,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#redis-evicts-keys
 
       - alert: IdemproxyStoreDataLoss
-        expr: max by (job) (idemproxy_store_data_loss_unacknowledged) > 0
+        expr: max by (namespace, job) (idemproxy_store_data_loss_unacknowledged) > 0
         for: 0m
         labels: {severity: critical}
         annotations:
@@ -172,7 +178,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#the-store-lost-data
 
       - alert: IdemproxyKeySettingsChanged
-        expr: max by (job) (idemproxy_key_settings_mismatches) > 0
+        expr: max by (namespace, job) (idemproxy_key_settings_mismatches) > 0
         for: 0m
         labels: {severity: critical}
         annotations:
@@ -183,7 +189,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#key-settings-changed
 
       - alert: IdemproxyStoreFilling
-        expr: max by (job, limit) (idemproxy_store_usage_ratio) >= 0.8
+        expr: max by (namespace, job, limit) (idemproxy_store_usage_ratio) >= 0.8
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -195,9 +201,9 @@ groups:
 
       - alert: IdemproxyManyConflicts
         expr: |
-          sum by (job, route, reason) (rate(idemproxy_conflicts_total{reason!="outcome_unknown"}[15m]))
-            / ignoring (reason) group_left sum by (job, route) (rate(idemproxy_requests_total[15m])) > 0.05
-            or label_replace(sum by (job, route) (rate(idemproxy_waits_total{reason="duplicate",result="queue_full"}[5m])) > 0, "reason", "in_progress", "", "")
+          sum by (namespace, job, route, reason) (rate(idemproxy_conflicts_total{reason!="outcome_unknown"}[15m]))
+            / ignoring (reason) group_left sum by (namespace, job, route) (rate(idemproxy_requests_total[15m])) > 0.05
+            or label_replace(sum by (namespace, job, route) (rate(idemproxy_waits_total{reason="duplicate",result="queue_full"}[5m])) > 0, "reason", "in_progress", "", "")
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -210,23 +216,25 @@ groups:
 
       - alert: IdemproxyOverloaded
         expr: |
-          sum by (job, instance) (rate(idemproxy_rejects_total{reason="overloaded"}[5m])) > 0
-            or max by (job, instance) (idemproxy_buffered_bytes > 0.8 * idemproxy_max_buffered_bytes)
+          count by (namespace, job) (
+            sum by (namespace, job, instance) (rate(idemproxy_rejects_total{reason="overloaded"}[5m])) > 0
+              or max by (namespace, job, instance) (idemproxy_buffered_bytes > 0.8 * idemproxy_max_buffered_bytes)
+          )
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} is at a concurrency or memory limit, or above 80% of limits.max_buffered_bytes.'
+          summary: '{{ $labels.job }} is at a concurrency or memory limit, or above 80% of limits.max_buffered_bytes, on {{ $value }} of its instances.'
           description: >-
             At the limit, clients get 503 overloaded and can safely retry. First check whether the upstream or the store is slow. If not,
             add instances or memory, or raise the limits.
           runbook: docs/operations/troubleshooting.md#the-proxy-is-overloaded
 
       - alert: IdemproxyReloadRejected
-        expr: idemproxy_config_last_reload_rejected == 1
+        expr: count by (namespace, job) (idemproxy_config_last_reload_rejected == 1)
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} rejected its new configuration.'
+          summary: '{{ $labels.job }} rejected its new configuration on {{ $value }} of its instances.'
           description: >-
             Clients are unaffected because the previous configuration remains active, but a restart would fail. First check the log or run
             `idemproxy validate FILE`; both list every error with its line and column.
@@ -234,9 +242,9 @@ groups:
 
       - alert: IdemproxyAuthUnavailable
         expr: |
-          sum by (job, route) (rate(idemproxy_rejects_total{reason="identity_unavailable"}[5m])) > 0
-            or sum by (job, route) (rate(idemproxy_replay_auths_total{result="unavailable"}[5m])) > 0
-            or sum by (job, instance) (increase(idemproxy_jwks_fetches_total{result="failure"}[30m]) > 1
+          sum by (namespace, job) (rate(idemproxy_rejects_total{reason="identity_unavailable"}[5m])) > 0
+            or sum by (namespace, job) (rate(idemproxy_replay_auths_total{result="unavailable"}[5m])) > 0
+            or sum by (namespace, job) (increase(idemproxy_jwks_fetches_total{result="failure"}[30m]) > 1
               unless ignoring (result) increase(idemproxy_jwks_fetches_total{result="success"}[30m]) > 0)
         for: 5m
         labels: {severity: critical}
@@ -248,7 +256,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#tokens-or-replays-cant-be-checked
 
       - alert: IdemproxyRecordsUnreadable
-        expr: sum by (job, route) (increase(idemproxy_rejects_total{reason="record_unreadable"}[10m])) > 0
+        expr: sum by (namespace, job, route) (increase(idemproxy_rejects_total{reason="record_unreadable"}[10m])) > 0
         for: 0m
         labels: {severity: critical}
         annotations:
