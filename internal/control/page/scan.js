@@ -4,6 +4,11 @@ import { requestFields } from "./format.js";
 
 export const maxKeys = 1000; // the most keys that are listed, or resolved in one call
 
+// Without an index, the store reads every key, and most pages have few results or none.
+const sparsePage = 100; // a page with fewer results is sparse
+const freePages = 10; // the sparse pages for each state that are read without a pause
+const pauseFactor = 19; // a pause, in multiples of its page's duration, for a duty cycle of 5%
+
 let partial; // results of the scan in progress
 let complete; // results of the last complete scan
 let inFlightAt = 0; // when that scan started listing in-flight keys
@@ -14,6 +19,7 @@ let search = ""; // the text in the search box, in lowercase
 let searchEdits = 0; // number of changes to that text
 let searched = ""; // the search text, if it was unchanged throughout the last complete scan
 
+const sleep = (ms) => new Promise((done) => { setTimeout(done, ms); });
 const timestamp = (k) => Date.parse(k.since) || Number.MAX_SAFE_INTEGER; // as strings, ".5Z" would sort after ".51Z"
 const older = (a, b) => timestamp(a) - timestamp(b);
 
@@ -32,10 +38,10 @@ function add(groups, k) {
   group.keys = new Map([...all, ...matches].map((k) => [k.key_hash, k]));
 }
 
-// run scans the store, unknown outcomes first. To limit the load on the store, the next scan is
-// delayed by three times this one's duration.
+// run scans the store, unknown outcomes first. To limit the load on the store, a long scan pauses
+// between pages, and the next scan is delayed by three times the duration of this one's requests.
 async function run(call) {
-  const began = performance.now();
+  let busy = 0;
   const found = new Map();
   const edits = searchEdits;
   partial = found;
@@ -43,16 +49,21 @@ async function run(call) {
   for (const state of ["unknown", "in-progress"]) {
     stateBegan = performance.now();
     let after = "";
+    let sparsePages = 0;
     do {
+      const began = performance.now();
       const page = await call("GET", "/api/keys?limit=1000&state=" + state + after);
+      const took = performance.now() - began;
+      busy += took;
       for (const k of page.keys) add(found, k);
       after = page.next && "&cursor=" + encodeURIComponent(page.next);
+      if (after && page.keys.length < sparsePage && ++sparsePages > freePages) await sleep(pauseFactor * took);
     } while (after);
   }
   complete = found;
   searched = searchEdits === edits ? search : "";
   inFlightAt = stateBegan;
-  nextScanAt = isSearching() ? 0 : performance.now() + 3 * (performance.now() - began);
+  nextScanAt = isSearching() ? 0 : performance.now() + 3 * busy;
 }
 
 // advanceScan starts a scan if one is due and waits up to a second for it. A longer scan continues
@@ -62,7 +73,7 @@ export async function advanceScan(call) {
   if (!running && !failure && performance.now() >= nextScanAt) {
     running = run(call).catch((error) => { failure = error; }).finally(() => { running = undefined; });
   }
-  if (running) await Promise.race([running, new Promise((done) => { setTimeout(done, 1000); })]);
+  if (running) await Promise.race([running, sleep(1000)]);
   if (!failure) return;
   const error = failure;
   failure = undefined;
