@@ -52,7 +52,10 @@ func TestAbandonedClaimsAreRespected(t *testing.T) {
 			t.Errorf("got keys %+v, want the claim", keys)
 		}
 		retry := p.reader.SendAsync(req)
-		p.reader.AwaitMetricAtLeast(t, `waiting{route="payments"}`, 1)
+		harness.Eventually(t, "the retry to wait", func() bool {
+			all := p.reader.Metrics(t) // 0.6.0 has no reason label
+			return all[`idemproxy_waiting{route="payments"}`]+all[`idemproxy_waiting{reason="duplicate",route="payments"}`] > 0
+		})
 		gate.Open()
 		retry.Wait(t).WantReplayOf(t, p.writer.SendUntilFinal(t, req))
 		p.up.WantBodyExecutions(t, req.Body, 1)

@@ -32,7 +32,7 @@ control:                     # operator API: keys, status, drain, reload (docs/r
 
 upstream:
   url: http://127.0.0.1:3000 # http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
-  connect_timeout: 5s        # how long a restart of the service may take; includes the TLS handshake
+  connect_timeout: 5s        # how long a restart of the service or the store may take; includes the TLS handshake
   health_path: ""            # such as /health, which should check the database; new keys wait while it fails; "" = /, none = no probes
   response_timeout: 5m       # for guarded requests; a timeout leaves an unknown outcome
   keep_alive: true           # reuse upstream connections; set to false for legacy servers
@@ -55,7 +55,7 @@ store:
   type: memory               # memory: single instance, lost on restart; file: single instance, on local disk;
                              # redis and postgres: shared by all instances
   key_prefix: "idem:"        # must be unique for each service that shares a Redis or PostgreSQL store
-  timeout: 500ms             # per store operation
+  timeout: 2s                # per store operation
   memory:
     max_entries: 200000      # when full, new keys get 503; unexpired entries are never evicted
     max_bytes: 0B            # size limit; 0 = same default as limits.max_buffered_bytes
@@ -208,10 +208,10 @@ routes:
 
     # While the first request is in progress
     # response_timeout: 10m  # overrides upstream.response_timeout
-    in_flight: reattach      # reattach: 409, but wait if the first request's client has disconnected
+    in_flight: reattach      # reattach: 409, but wait if the first client has disconnected, or began over 5s ago
                              # reject: always 409 | wait: always wait for the first response and replay it
     # in_flight_status: 409  # the status of in_progress: 409 | 429 | 503; 503 also applies to outcome_unknown
-    wait_timeout: 1m         # how long a duplicate waits; in_progress on timeout or shutdown
+    wait_timeout: 1m         # how long a duplicate waits; then 503 in_progress
 
     # Identifying requests in logs and claims
     # reference:             # the client's identifier for the operation; not a secret. Set one of these keys
@@ -237,7 +237,3 @@ routes:
     #     equals: paid
     #   wrap: /payment       # respond with {"payment": ITEM}; default: the bare item
     on_store_failure: reject # reject: 503 | pass-through: forward unguarded
-
-migrate: {} # changes the store or the key settings of a live service; see docs/operations/migrate.md
-  # to: new.yaml   # step 1, in the old file
-  # from: old.yaml # step 2, in the new file

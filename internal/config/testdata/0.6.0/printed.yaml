@@ -42,7 +42,7 @@ limits:
 store:
   type: memory
   key_prefix: "idem:"
-  timeout: 500ms
+  timeout: 2s
   memory:
     max_entries: 200000
     max_bytes: "0"
@@ -298,6 +298,3 @@ routes:
     record_response: full
     max_response_body: 1MiB
     drop_response_headers: []
-migrate:
-  to: ""
-  from: ""
