@@ -84,11 +84,12 @@ type result struct {
 	reconciliation                 reconciliation
 	resending                      resending
 	reattaching                    reattaching
-	saved                          int // number of histories saved
+	index                          *indexCheck // nil if the store has no index
+	saved                          int         // number of histories saved
 }
 
 // check verifies the history of every key and saves a sample of the failing histories.
-func (r *run) check(c *clients, events []event) (*result, error) {
+func (r *run) check(c *clients, events []event, index *indexCheck) (*result, error) {
 	payments, err := r.readPayments()
 	if err != nil {
 		return nil, err
@@ -98,6 +99,7 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 		return nil, err
 	}
 	v := r.newResult(events)
+	v.index = index
 	received := map[int][]execution{}
 	for _, e := range append(log, r.gateway.log()...) {
 		if e.stage != stageDone && e.stage != stageStream {
@@ -121,7 +123,7 @@ func (r *run) check(c *clients, events []event) (*result, error) {
 			return nil, err
 		}
 	}
-	if v.saved > 0 {
+	if v.saved > 0 || v.indexFailed() {
 		err = r.saveLogs()
 	}
 	return v, err
@@ -229,6 +231,9 @@ func (v *result) String() string {
 	if v.resending.keys > 0 {
 		summary += "\n  " + v.resending.String()
 	}
+	if v.index != nil {
+		summary += "\n  " + v.index.String()
+	}
 	summary += "\n  faults: " + formatCounts(v.injected)
 	return fmt.Sprintf("%s: %d keys (%d completed redirect chains, %d expired fingerprints), %d requests, %d faults in %v:\n  %s left unknown, %s executed twice\n  %s",
 		v.name, v.keyCount, v.chains, v.repeated, v.requests, v.faultCount, v.took.Round(time.Second), v.share(v.rejected), v.share(v.found[executedTwice]), summary)
@@ -260,6 +265,9 @@ func (v *result) inconclusive() error {
 // err returns the reason why the run failed, or nil if it passed.
 func (v *result) err() error {
 	err := v.inconclusive()
+	if v.indexFailed() {
+		err = errors.Join(err, fmt.Errorf("%v; see the logs in %s", v.index, v.artifactDir()))
+	}
 	for a := range anomalyCount {
 		if v.found[a] > 0 && v.fails(a) {
 			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))

@@ -73,6 +73,11 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 			return nil, err
 		}
 	}
+	if r.hasIndex() {
+		if err := r.instances[0].AwaitWithin(time.Minute, func() error { return r.stampIndex(ctx, 0) }); err != nil {
+			return nil, fmt.Errorf("wait for the index of unfinished keys: %w", err)
+		}
+	}
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
 		wait(ctx, 100*time.Millisecond)
@@ -83,11 +88,15 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	if err := r.awaitInstances(); err != nil {
 		return nil, fmt.Errorf("after repairing all faults: %w", err)
 	}
+	index, err := r.checkIndex(ctx, c.keyCount()) // before the final retries, whose writes could repair the index
+	if err != nil {
+		return nil, fmt.Errorf("check the index of unfinished keys: %w", err)
+	}
 	c.convergeAll(ctx, n.events)
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	return r.check(c, n.events)
+	return r.check(c, n.events, index)
 }
 
 func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") }
@@ -205,6 +214,9 @@ func (r *run) work(ctx context.Context, c *clients, n *nemesis) {
 		all.Go(func() { c.operate(ctx, rand.New(rand.NewPCG(r.seed, uint64(i)))) })
 	}
 	all.Go(func() { n.inject(ctx) })
+	if r.hasIndex() {
+		all.Go(func() { r.watchIndex(ctx, c) })
+	}
 	unfinished := func() bool { return c.keyCount() < r.keys || n.count() < r.faults }
 	for passed := time.Duration(0); ctx.Err() == nil && (passed < r.time || unfinished()); passed += time.Second {
 		if passed > 0 && passed%time.Minute == 0 {
