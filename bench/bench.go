@@ -31,6 +31,7 @@ type bench struct {
 	write    bool
 	detail   bool // also measure added latency, compression, and storage per key
 	subjects []*subject
+	fleet    *fleet // nil unless the fleet is measured
 
 	baselines []string // paths of other idemproxy binaries
 	dir       string   // temporary directory for all files

@@ -68,6 +68,9 @@ func formatDuration(seconds float64) string {
 	if seconds < 0.001 {
 		return fmt.Sprintf("%.0f µs", seconds*1e6)
 	}
+	if seconds >= 1 {
+		return fmt.Sprintf("%.1f s", seconds)
+	}
 	return fmt.Sprintf("%.1f ms", seconds*1e3)
 }
 

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"slices"
 	"strconv"
 	"sync"
@@ -186,18 +184,9 @@ func (l load) each(do func(*client) error) error {
 
 // executions returns the number of payments that the upstream has executed.
 func executions(ctx context.Context, upstream string) (int, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+upstream+"/executions", http.NoBody)
-	if err != nil {
-		return 0, err
-	}
-	response, err := http.DefaultClient.Do(request)
+	text, err := get(ctx, "http://"+upstream+"/executions")
 	if err != nil {
 		return 0, fmt.Errorf("count executions: %w", err)
 	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		return 0, fmt.Errorf("count executions: %w", err)
-	}
-	return strconv.Atoi(string(text))
+	return strconv.Atoi(text)
 }

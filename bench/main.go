@@ -51,23 +51,37 @@ func run(ctx context.Context, args []string) error {
 		}
 	}
 	defer b.stop()
+	return b.run(ctx)
+}
+
+// run measures and reports the subjects, and then the fleet.
+func (b *bench) run(ctx context.Context) error {
 	if err := b.prepare(ctx); err != nil {
 		return err
 	}
-	if err := b.measure(ctx); err != nil {
-		return err
+	if len(b.subjects) > 0 {
+		if err := b.measure(ctx); err != nil {
+			return err
+		}
+		if err := b.report(); err != nil {
+			return err
+		}
 	}
-	return b.report()
+	if b.fleet == nil {
+		return nil
+	}
+	b.stopFrom(1) // all but the upstream
+	return b.runFleet(ctx)
 }
 
 func parse(args []string) (*bench, error) {
 	b := &bench{}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
-	only := flags.String("only", "", "subjects to measure in addition to the bare proxy, such as unguarded,memory (default: all)")
+	only := flags.String("only", "", "subjects to measure in addition to the bare proxy, such as unguarded,memory; or fleet, for many instances on one store (default: all)")
 	flags.Func("baseline", "another idemproxy `binary` to measure in the same rounds; may be repeated", b.addBaseline)
 	flags.IntVar(&b.rounds, "rounds", fullRounds, "number of rounds")
 	flags.DurationVar(&b.time, "time", time.Second, "duration of one measurement")
-	flags.IntVar(&b.records, "records", million, "number of records to preload into the \"full\" subject")
+	flags.IntVar(&b.records, "records", million, "number of records to preload into the \"full\" subject and the fleet's Redis")
 	flags.BoolVar(&b.detail, "detail", false, "with -only, also measure added latency, compression, and storage per key")
 	flags.BoolVar(&b.write, "write", false, "update "+page+", its chart and the table in "+readme)
 	if err := flags.Parse(args); err != nil {
@@ -80,7 +94,14 @@ func parse(args []string) (*bench, error) {
 		return nil, errors.New("-rounds and -records must be at least 1")
 	case b.time < 100*time.Millisecond || b.time > 20*time.Second:
 		return nil, errors.New("-time must be between 100ms and 20s, because records expire after a minute")
-	case b.write && (*only != "" || len(b.baselines) > 0):
+	case *only == "fleet" && len(b.baselines) > 0:
+		return nil, errors.New("the fleet runs only the current source; remove -baseline")
+	case *only == "fleet":
+		b.fleet = newFleet(b)
+		return b, nil
+	case *only == "" && len(b.baselines) == 0:
+		b.fleet = newFleet(b)
+	case b.write:
 		return nil, errors.New("-write publishes all subjects of the current source; remove -only and -baseline")
 	}
 	b.detail = b.detail || *only == ""

@@ -168,7 +168,7 @@ func cut(file, section string) (before, inside, after string, err error) {
 // checkMarkers checks that the documents in the repository at root have all their markers.
 func checkMarkers(root string) error {
 	_, _, _, err := cut(filepath.Join(root, readme), "summary")
-	for _, section := range sections() {
+	for _, section := range append(sections(), fleetSections()...) {
 		_, _, _, missing := cut(filepath.Join(root, page), section)
 		err = errors.Join(err, missing)
 	}

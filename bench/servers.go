@@ -19,6 +19,9 @@ func serve(addr string, handler http.Handler) error {
 	return server.ListenAndServe()
 }
 
+// hangQuery is the query string of a payment that the upstream executes but never responds to.
+const hangQuery = "hang"
+
 // newUpstream returns a handler for a fake payments API. Each POST creates a payment, and GET
 // /executions returns the number of payments created. A POST's query string selects the response.
 func newUpstream() http.Handler {
@@ -28,6 +31,12 @@ func newUpstream() http.Handler {
 		fmt.Fprint(w, executions.Load())
 	})
 	mux.HandleFunc("POST /", func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.RawQuery == hangQuery {
+			_, _ = io.Copy(io.Discard, r.Body) // the server notices a disconnect only after the body
+			executions.Add(1)
+			<-r.Context().Done()
+			return
+		}
 		i := slices.IndexFunc(responses, func(kind *response) bool { return kind.query == r.URL.RawQuery })
 		if _, err := io.Copy(io.Discard, r.Body); err != nil || i < 0 {
 			w.WriteHeader(http.StatusBadRequest)

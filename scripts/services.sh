@@ -34,6 +34,7 @@ requirements() {
 		;;
 	performance)
 		requirements bench
+		requirements promtool
 		echo pgbouncer pgbouncer
 		;;
 	integration)
