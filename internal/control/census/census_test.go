@@ -225,3 +225,15 @@ func TestResultOfPreviousVersionSurvivesUpgrade(t *testing.T) {
 		}
 	})
 }
+
+func TestSuccessorCountsNoKeyTwice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, since := &longScanStore{Store: newStore(t, 1).Store}, time.Now()
+		first := start(t, s)
+		time.Sleep(longScan / 2)
+		first.stop()
+		successor := start(t, s)
+		time.Sleep(longScan/2 + time.Minute)
+		successor.wantOneKey(t, since)
+	})
+}

@@ -3,7 +3,7 @@ package census
 import (
 	"context"
 	"errors"
-	"hash/maphash"
+	"hash/crc64"
 	"maps"
 	"time"
 
@@ -25,14 +25,14 @@ const (
 // scan counts the unresolved keys by route, continuing any scan in s. It renews the given lease as it goes, and
 // each renewal stores its progress. scan returns false if the scan is incomplete.
 func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summary, bool) {
-	t := tally{Summary: Summary{Routes: map[string]Count{}}, seen: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
+	t := tally{Summary: Summary{Routes: map[string]Count{}}, seen: map[uint64]bool{}}
 	maps.Copy(t.Routes, s.found)
+	maps.Copy(t.seen, s.seen)
 	cursor, renewed := s.cursor, time.Now()
 	for failures := 0; failures < maxAttempts; {
 		start, pause := time.Now(), pollInterval
 		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor, pageSize); errors.Is(err, driver.ErrInvalidCursor) {
-			cursor = "" // another version has stored it
-			clear(t.Routes)
+			cursor = "" // a version with another format has stored it
 		} else if err != nil {
 			failures++
 		} else {
@@ -48,7 +48,7 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 			break
 		}
 		if time.Since(renewed) >= pollInterval {
-			interim := state{s.result.raisedTo(t.Routes), cursor, t.Routes}
+			interim := state{s.result.raisedTo(t.Routes), cursor, t.Routes, t.seen}
 			c.report(interim.result)
 			renewal := driver.Entry{Lease: scanLease, Data: interim.encode()}
 			// A failed renewal is harmless unless another instance takes over, which the next
@@ -65,18 +65,17 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 // A tally accumulates the pages of one scan.
 type tally struct {
 	Summary
-	seen map[uint64]struct{} // hashes of the IDs counted, because List may repeat an entry
-	seed maphash.Seed
+	seen map[uint64]bool // hashes of the IDs counted, because List may repeat an entry
 }
 
 func (t *tally) add(page []driver.Entry) {
 	now := time.Now()
 	for _, e := range page {
-		hash := maphash.String(t.seed, string(e.ID))
-		if _, repeated := t.seen[hash]; repeated || e.State != driver.Unknown {
+		hash := crc64.Checksum([]byte(e.ID), crc64.MakeTable(crc64.ECMA))
+		if t.seen[hash] || e.State != driver.Unknown {
 			continue
 		}
-		t.seen[hash] = struct{}{}
+		t.seen[hash] = true
 		route, since := "", now // if the claim is unreadable
 		if claim, err := dedup.DecodeRecord(e.Data); err == nil {
 			route, since = claim.Route, now.Add(-claim.UnknownFor(e))

@@ -12,13 +12,19 @@ type state struct {
 	result Summary          // its Routes are nil until a scan has finished
 	cursor string           // of the running scan's next page
 	found  map[string]Count // by the running scan so far
+	seen   map[uint64]bool  // see tally
 }
+
+// maxStoredSeen limits the size of the entry, which all instances poll. If a scan has found more keys, and List starts
+// over for its successor, they are counted twice until the next scan.
+const maxStoredSeen = 500
 
 // storedState is the stored form of a state.
 type storedState struct {
 	Result map[string]storedCount `json:"result"`
 	Cursor string                 `json:"cursor,omitempty"`
 	Found  map[string]storedCount `json:"found,omitempty"`
+	Seen   map[uint64]bool        `json:"seen,omitempty"`
 }
 
 // storedCount is the stored form of a Count. It holds an age instead of a time, so that the
@@ -29,8 +35,11 @@ type storedCount struct {
 }
 
 func (s state) encode() []byte {
+	if len(s.seen) > maxStoredSeen {
+		s.seen = nil
+	}
 	store := func(c Count) storedCount { return storedCount{c.Keys, s.result.Finished.Sub(c.Oldest)} }
-	data, _ := json.Marshal(storedState{convert(s.result.Routes, store), s.cursor, convert(s.found, store)}) // strings and integers always encode
+	data, _ := json.Marshal(storedState{convert(s.result.Routes, store), s.cursor, convert(s.found, store), s.seen}) // strings and integers always encode
 	return data
 }
 
@@ -42,7 +51,7 @@ func decode(e driver.Entry) state {
 	}
 	finished := time.Now().Add(e.TTL - retention)
 	load := func(c storedCount) Count { return Count{c.Keys, finished.Add(-c.Age)} }
-	return state{Summary{finished, convert(stored.Result, load)}, stored.Cursor, convert(stored.Found, load)}
+	return state{Summary{finished, convert(stored.Result, load)}, stored.Cursor, convert(stored.Found, load), stored.Seen}
 }
 
 // convert applies f to each route's count. It returns nil only if counts is nil.

@@ -24,7 +24,7 @@ type connectionLimit struct {
 }
 
 // OnConnectionLimit registers a function to call with the error whenever the server has no connection left. Calls
-// don't fail for that reason as long as the store has an open connection.
+// then wait for one of the store's open connections, for up to half of the timeout.
 func (s *Store) OnConnectionLimit(report func(error)) { s.limit.report.Store(&report) }
 
 // note reports whether err means that PostgreSQL or PgBouncer has no connection left, and records that.

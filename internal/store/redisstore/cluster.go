@@ -106,7 +106,7 @@ func (s *Store) probeMasters(ctx context.Context, masters int, probe func(contex
 		tried[addr] = true
 		probes.Go(func() error {
 			if err := probe(ctx, id); err != nil {
-				return fmt.Errorf("master %s does not accept claims: %w", addr, err)
+				return fmt.Errorf("probe master %s: %w", addr, err)
 			}
 			return nil
 		})

@@ -16,7 +16,7 @@ import (
 // adds the member ".complete". Without that member, List scans. Deleting the set is therefore always safe.
 //
 // A scan begins by adding a ticket, and marks the set as complete only if the ticket is still there at the end.
-// Otherwise, the set was deleted meanwhile and has missed some writes. A cursor skips keys after a restart or a
+// Otherwise, the set was deleted meanwhile and has missed some writes. A cursor can skip keys after a restart or a
 // failover, so each listing's token ends with the server's run_id, and the listing starts over if that changes.
 const (
 	indexID driver.ID = ".unfinished"
@@ -54,7 +54,8 @@ return page
 `
 
 // luaSyncIndex adds or removes each of its further keys, according to that key's current state. Its optional arguments
-// are a scan's token, and 1 on the scan's last page. It returns 0 if the index or that scan's ticket is missing.
+// are a scan's token, and 1 on the scan's last page. It returns 0 if the server has changed or the ticket is
+// missing. Without a token, it returns 0 if the index is incomplete.
 const luaSyncIndex = luaIndex + `
 if ARGV[1] and serverChanged() then return 0 end
 if redis.call('SISMEMBER', index, ARGV[1] and ticket or '.complete') == 0 then return 0 end

@@ -3,8 +3,10 @@ package redisstore
 // luaCheckPreviousVersion is the part of luaReadIndex that fails while instances of version 0.6 use the store,
 // because they don't update the index. The script's second key is driver.PreviousCensusID.
 //
-// That entry outlives an unused index, so even an instance that has come and gone is noticed. It is deleted ten
-// minutes after its lease has expired, because an instance stops renewing it while it is still draining.
+// That entry's TTL (24 hours) exceeds the index's, so an instance that ran between two listings is noticed too. The
+// entry is deleted ten minutes after its lease has expired, because an instance stops renewing it while it drains.
+//
+// To drop support for 0.6, delete this file, the uses of that constant, and describeRejection's case for NOINDEX.
 const luaCheckPreviousVersion = `
 local left = redis.call('PTTL', KEYS[2])
 if left ~= -2 then

@@ -52,7 +52,7 @@ func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
 		if err != nil {
 			// Have the health monitor poll the store. It logs store failures, so err is not
 			// logged here.
-			p.WatchStore()
+			p.StoreFailed(err)
 		}
 		if errors.Is(err, driver.ErrUnsafe) {
 			warnings = append(warnings, driver.Warning{Text: err.Error()})
