@@ -47,7 +47,8 @@ With --check-store, it also queries the store for its persistence, eviction, and
 replication, and for the key settings that instances keep there. It fails if a route
 builds its keys differently and has no new version, because retries would execute again.
 Run it before you restart with a new configuration. It writes nothing, and an unreachable
-store or an unacknowledged data loss is only a warning.
+store or an unacknowledged data loss is only a warning. It prints "ok" only if it could
+compare the key settings.
 
 Exit codes: 0 valid, 2 invalid or, with --strict, any warning.`,
 		Example: `  idemproxy validate configs/payments.yaml`,
@@ -102,6 +103,9 @@ func (o *validateOptions) print(cmd *cobra.Command, cfg *config.Config, result v
 		return cfg.Print(cmd.OutOrStdout())
 	}
 	verdict, noun := "ok", "routes"
+	if o.checkStore && !result.Compared {
+		verdict = "valid, but key settings were not compared"
+	}
 	if o.strict && len(result.Warnings) > 0 {
 		verdict = "fails --strict"
 	}
@@ -125,6 +129,7 @@ func (o *validateOptions) check(ctx context.Context, cfg *config.Config, result 
 		err = found.checkStore(ctx, cfg, &guarantees[len(guarantees)-1])
 	}
 	if err == nil {
+		result.Compared = found.Compared
 		result.Valid, result.Routes, result.Guarantees = true, len(cfg.Routes), guarantees
 		result.Warnings, result.Notes = append(result.Warnings, found.Warnings...), append(result.Notes, found.Notes...)
 	}

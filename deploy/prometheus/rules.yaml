@@ -236,7 +236,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }} rejected its new configuration on {{ $value }} of its instances.'
           description: >-
-            Clients are unaffected because the previous configuration remains active, but a restart would fail. First check the log or run
+            Clients are unaffected because the previous configuration remains active, but a restart may fail. First check the log or run
             `idemproxy validate FILE`; both list every error with its line and column.
           runbook: docs/operations/troubleshooting.md#a-reload-is-rejected
 

@@ -206,6 +206,7 @@ const conditions = {
   reconcile: ["warn", "lookup not working", "A reconciliation lookup has been failing its check"],
   resend: ["warn", "not resending", "Unknown outcomes have been held instead of resent"],
   data_loss: ["bad", "data lost", "Retries may have been executing again"],
+  key_settings: ["bad", "key settings changed", "Retries may have been executing again"],
   capacity: ["warn", "store nearly full", "The store has been nearly full"],
   store_connections: ["warn", "connection limit", "The store has had no free connections"],
   config_refused: ["warn", "configuration rejected", "The configuration has been out of date"],

@@ -7,33 +7,53 @@ import (
 	"strings"
 )
 
-// ChangesKeys checks whether replacing r with the next rule would change a request's ID, causing a
-// retry to be executed again. It returns the name of the setting responsible, or "" if there is
-// none. It also returns "" if the route's version changed, because a version change is meant to
-// discard the keys. It returns "version" if requests move to another route with a different version.
-func (r *Rule) ChangesKeys(next *Rule) string {
-	sources := slices.DeleteFunc(slices.Clone(r.KeyFrom), func(s KeySource) bool { return s.Pass })
-	eitherByPath := r.ScopeByPath || next.ScopeByPath
-	switch identity := r.changesIdentity(next); {
-	case r.Version != next.Version && r.isSameRoute(next):
-		return ""
-	case r.Version != next.Version:
-		return "version"
-	case r.changesKeyHeaders(next):
-		return "header_name"
-	case identity != "":
-		return identity
-	case r.pathScopeShape() != next.pathScopeShape(), r.routeScope() != next.routeScope() && eitherByPath:
-		return "scope_by_path"
-	case r.routeScope() != next.routeScope():
-		return "scope_by_route"
-	case !slices.EqualFunc(sources, next.KeyFrom[:min(len(sources), len(next.KeyFrom))], sameSource):
-		return "key_from"
-	case r.keyedByFingerprint() && !reflect.DeepEqual([]any{r.Fingerprint, r.Query, r.Headers}, []any{next.Fingerprint, next.Query, next.Headers}):
-		return "fingerprint"
-	default:
-		return ""
+// ChangesKeys returns the settings that would change a request's ID if the next rule replaced r, so that a retry
+// would be executed again. It returns none if the next rule has a new version, which is meant to discard the keys.
+func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
+	if r.hasNewVersion(next) {
+		return nil
 	}
+	sources := slices.DeleteFunc(slices.Clone(r.KeyFrom), func(s KeySource) bool { return s.Pass })
+	otherHeaders := !slices.Equal(r.IdentityHeaders(), next.IdentityHeaders())
+	otherScope, byPath := r.routeScope() != next.routeScope(), r.ScopeByPath || next.ScopeByPath
+	byRoute := r.ScopesByRoute() || next.ScopesByRoute()
+	otherScopeByPath := otherScope && byPath
+	for _, s := range []struct {
+		name    string
+		changed bool
+	}{
+		{"version", r.Version != next.Version},
+		{"header_name", r.changesKeyHeaders(next)},
+		{"tenant_header", r.TenantHeader != next.TenantHeader},
+		{"identity_header", otherHeaders && r.IdentityHeader != next.IdentityHeader},
+		{"identity.headers", otherHeaders && !slices.Equal(r.Identity.Headers, next.Identity.Headers)},
+		{"identity.jwt", r.Identity.JWT.changesIdentity(next.Identity.JWT)},
+		{"identity.from", !r.Identity.keepsFrom(next.Identity)},
+		{"scope_by_path", otherScopeByPath || r.pathScopeShape() != next.pathScopeShape()},
+		{"scope_by_route", otherScope && byRoute},
+		{"key_from", !slices.EqualFunc(sources, next.KeyFrom[:min(len(sources), len(next.KeyFrom))], sameSource)},
+		{"fingerprint", r.keyedByFingerprint() && !reflect.DeepEqual([]any{r.Fingerprint, r.Query, r.Headers}, []any{next.Fingerprint, next.Query, next.Headers})},
+	} {
+		if s.changed {
+			settings = append(settings, s.name)
+		}
+	}
+	return settings
+}
+
+// hasNewVersion reports whether the next rule deliberately gives r's requests another version. A missing version
+// on another route is more likely an omission.
+func (r *Rule) hasNewVersion(next *Rule) bool {
+	deliberate := next.Version != "" || r.isSameRoute(next)
+	return r.Version != next.Version && deliberate
+}
+
+// CanPassKeysTo reports whether the next rule would keep r's keys if it had r's key settings. It would not if
+// the keys depend on a name, path, or condition that differs.
+func (r *Rule) CanPassKeysTo(next *Rule) bool {
+	heir := *r
+	heir.Name, heir.Path, heir.Query, heir.Headers = next.Name, next.Path, next.Query, next.Headers
+	return len(r.ChangesKeys(&heir)) == 0
 }
 
 // changesKeyHeaders reports whether the next rule's header_name may make a retry take its key from a
@@ -55,28 +75,13 @@ func (r *Rule) changesKeyHeaders(next *Rule) bool {
 	}
 }
 
-// changesIdentity is like ChangesKeys, but checks only the settings that identify the tenant and the client.
-func (r *Rule) changesIdentity(next *Rule) string {
-	token, other := r.Identity.JWT, next.Identity.JWT
-	lenient := token.OnInvalid == InvalidMissing || other.OnInvalid == InvalidMissing
-	token.OnInvalid = other.OnInvalid
-	switch {
-	case r.TenantHeader != next.TenantHeader:
-		return "tenant_header"
-	case !slices.Equal(r.IdentityHeaders(), next.IdentityHeaders()) && r.IdentityHeader != next.IdentityHeader:
-		return "identity_header"
-	case !slices.Equal(r.IdentityHeaders(), next.IdentityHeaders()):
-		return "identity.headers"
-	case token.Claim != other.Claim, lenient && token != other:
-		// Either a different JWT claim identifies the client, or invalid tokens count as missing
-		// and a change in verification may turn an identified client into an anonymous one, or vice
-		// versa.
-		return "identity.jwt"
-	case !r.Identity.keepsFrom(next.Identity):
-		return "identity.from"
-	default:
-		return ""
-	}
+// changesIdentity reports whether a client's identity may differ under next. Either another claim identifies the
+// client, or invalid tokens count as missing, so that a change in verification may make a client anonymous, or vice versa.
+func (j *JWT) changesIdentity(next JWT) bool {
+	lenient := j.OnInvalid == InvalidMissing || next.OnInvalid == InvalidMissing
+	next.OnInvalid = j.OnInvalid
+	mayBecomeAnonymous := lenient && *j != next
+	return j.Claim != next.Claim || mayBecomeAnonymous
 }
 
 // keepsFrom reports whether next.From gives every client the identity that it has under id. Appending a
@@ -124,7 +129,7 @@ func sameSource(a, b KeySource) bool {
 // a different ID are reported by ChangesKeys instead.
 func (r *Rule) BreaksReplay(next *Rule) string {
 	switch {
-	case r.Version != next.Version: // the new version uses different IDs, so the old record is never read
+	case r.hasNewVersion(next): // the new version uses different IDs, so the old record is never read
 		return ""
 	case len(next.ReplayScopeHeaders) > 0 && !slices.EqualFunc(r.ReplayScopeHeaders, next.ReplayScopeHeaders, strings.EqualFold):
 		return "replay_scope_headers"

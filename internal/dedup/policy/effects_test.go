@@ -166,7 +166,7 @@ func observeEffect(t *testing.T, name, example string) (got effect) {
 			t.Fatalf("%s: invalid example: %v", name, err)
 		}
 		// ChangesKeys ignores a new version, which is meant to discard the keys.
-		if old.ChangesKeys(&next) != "" || old.Version != next.Version {
+		if old.ChangesKeys(&next) != nil || old.Version != next.Version {
 			got.keys = true
 			if keysettings.Digest([]policy.Rule{old}) == keysettings.Digest([]policy.Rule{next}) {
 				t.Errorf("%s changes keys, but a restart would not notice; store it in internal/keysettings/route.go", name)

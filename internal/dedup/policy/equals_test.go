@@ -2,6 +2,7 @@ package policy_test
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
@@ -58,7 +59,7 @@ func TestEqualsIsAKeySetting(t *testing.T) {
 		})
 	}
 	for _, old := range []policy.Literal{"", "addItem"} {
-		if got := with(old).ChangesKeys(with("placeOrder")); got != "key_from" {
+		if got := strings.Join(with(old).ChangesKeys(with("placeOrder")), " "); got != "key_from" {
 			t.Errorf("from %q: got change %q, want key_from", old, got)
 		}
 	}

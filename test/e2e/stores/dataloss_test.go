@@ -293,10 +293,12 @@ func TestChangedKeySettings(t *testing.T) {
 		req := harness.Request{Key: harness.NewKey()}
 		old.Send(t, req).WantFresh(t, 201)
 		awaitCheckFails(t, with(scoped))
-		wantCheck(t, with(", identity_header: X-Account"), 2, "routes[0].identity_header", `route "payments"`, "accepts these duplicates and does not prevent them")
+		wantCheck(t, with(", identity_header: X-Account"), 2, "routes[0].identity_header", `route "payments"`, "completed and held keys run again")
 		wantCheck(t, with(versioned), 0)
 
-		changed := harness.Start(t, with(scoped))
+		wantStartRejected(t, with(scoped), "routes[0].scope_by_route", "restore the earlier scope_by_route", "store.key_prefix")
+		wantStartRejected(t, with(scoped)) // the first attempt has changed nothing
+		changed := startDuringStoreOutage(t, with(scoped))
 		changed.AwaitLog(t, "key settings changed", "payments", "scope_by_route")
 		changed.Send(t, req).WantFresh(t, 201)
 		up.WantExecutions(t, 2)
@@ -320,7 +322,7 @@ func TestKeySettingsMismatchEndsWithTheOldKeys(t *testing.T) {
 		after := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute}
 		old := harness.Start(t, before)
 		awaitCheckFails(t, after)
-		p := harness.Start(t, after)
+		p := startDuringStoreOutage(t, after)
 		p.AwaitMetrics(t, map[string]float64{mismatches: 1})
 		old.Stop()
 		p.AwaitMetrics(t, map[string]float64{mismatches: 0})

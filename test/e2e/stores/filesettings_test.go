@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
@@ -27,6 +28,9 @@ func TestChangedKeySettingsInFileStore(t *testing.T) {
 	req := harness.Request{Key: harness.NewKey(), Header: harness.AccountHeader()}
 	p.Send(t, req).WantFresh(t, 201)
 	wantCheck(t, after, 0, "not checked", "in use by another process")
+	if _, stdout, _ := harness.Run(t, "validate", "--check-store", p.ConfigFile); !strings.Contains(stdout, ": valid, but key settings were not compared") {
+		t.Errorf("the verdict on a locked file is:\n%s", stdout)
+	}
 	p.Stop()
 
 	content, _ := os.ReadFile(path)
@@ -36,11 +40,10 @@ func TestChangedKeySettingsInFileStore(t *testing.T) {
 		t.Errorf("validate changed the file (error %v)", err)
 	}
 
-	p = harness.Start(t, after)
-	p.AwaitLog(t, "key settings changed", "payments", "identity_header")
-	p.AwaitMetrics(t, map[string]float64{mismatches: 1})
-	p.Send(t, req).WantFresh(t, 201)
-	up.WantExecutions(t, 2)
+	wantStartRejected(t, after, "routes[0].identity_header")
+	p.Relaunch()
+	p.Send(t, req)
+	up.WantExecutions(t, 1)
 }
 
 func TestRenamedWebhookRouteInFileStore(t *testing.T) {
@@ -57,10 +60,5 @@ func TestRenamedWebhookRouteInFileStore(t *testing.T) {
 	p.Send(t, event).WantFresh(t, 201)
 	p.Stop()
 	wantCheck(t, after, 2, "routes[0]", `"old"`)
-
-	p = harness.Start(t, after)
-	p.AwaitLog(t, "key settings changed", "new")
-	p.AwaitMetrics(t, map[string]float64{mismatches: 1})
-	p.Send(t, event).WantFresh(t, 201)
-	up.WantExecutions(t, 2)
+	wantStartRejected(t, after, `leave these requests on route "old"`)
 }

@@ -31,7 +31,8 @@ func TestCheckReload(t *testing.T) {
 		setting       string // setting named in the error; "" if the reload is allowed
 	}{
 		"version":                         {rules{ruleFor("/a")}, rules{ruleFor("/a", second, account)}, ""},
-		"version of another route":        {rules{ruleFor("/a")}, rules{ruleFor("/{x}", second, named("b"))}, "version"},
+		"version of another route":        {rules{ruleFor("/a")}, rules{ruleFor("/{x}", second, named("b"))}, ""},
+		"version omitted":                 {rules{ruleFor("/a", second)}, rules{ruleFor("/{x}", named("b"))}, "version"},
 		"renamed with a new version":      {rules{ruleFor("/a")}, rules{ruleFor("/a", second, named("b"))}, ""},
 		"key header":                      {rules{ruleFor("/a")}, rules{ruleFor("/a", headers("X-Key"))}, "header_name"},
 		"additional key header":           {rules{ruleFor("/a")}, rules{ruleFor("/a", headers("X-Key", "idempotency-key"))}, ""},
