@@ -14,7 +14,7 @@ func wantStartRejected(t *testing.T, cfg harness.Config, words ...string) {
 	p := harness.NewProxy(t)
 	harness.WriteFile(t, p.ConfigFile, cfg.YAML(p.Addr, p.AdminAddr))
 	p.Spawn("serve", "--config", p.ConfigFile)
-	defer p.Kill()
+	defer p.Process.Kill() // p.Kill would require a log of only JSON
 	harness.Eventually(t, "the instance to exit", func() bool { return !p.Running() })
 	if code := p.Cmd.ProcessState.ExitCode(); code != 2 || strings.Contains(p.Log.String(), `"serving"`) {
 		t.Errorf("got exit code %d, want 2 before serving", code)
