@@ -160,7 +160,7 @@ run_abuse() {
 
 run_bench() {
 	build
-	go_test bench "$@"
+	go_test performance "$@"
 }
 
 # The arguments are those of the chaos program, which runs after the tests of its checker.
