@@ -134,3 +134,17 @@ func TestStoreContainsNoSecrets(t *testing.T) {
 		}
 	}
 }
+
+func TestIdentityOutsideASCII(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := harness.Start(t, harness.Config{UpstreamURL: up.URL, Routes: "  - {name: pay, path: /pay, identity_header: Remote-User}"})
+	key, users := harness.NewKey(), []string{"büro", "bäro", "b\xfcro", "b\xe4ro", "voilà", "山田"}
+	for _, user := range users {
+		p.SendAndReplay(t, harness.Request{Key: key, Header: []string{"Remote-User: " + user}}, 201)
+		if got := up.Last(t).Header.Get("Remote-User"); got != user {
+			t.Errorf("the upstream got the user %q, want %q", got, user)
+		}
+	}
+	up.WantExecutions(t, len(users))
+}

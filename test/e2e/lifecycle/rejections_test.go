@@ -119,7 +119,7 @@ func identityRejections() []rejectionTest {
 		account("empty identity", "missing_identity", "X-Account:"),
 		account("long identity", "invalid_identity", "X-Account: "+long),
 		account("identity with a space", "invalid_identity", "X-Account: alice-and bob"),
-		account("non-ASCII identity", "invalid_identity", "X-Account: ren\xe9e-the-client"),
+		account("identity with a no-break space", "invalid_identity", "X-Account: renee\u00a0the-client"),
 		account("two identities", "invalid_identity", "X-Account: alice", "X-Account: bob"),
 		{"no tenant", harness.Request{Target: "/tenant", Key: k, Header: []string{"X-Account: a", "X-User: u"}}, 400, "missing_identity", "X-Tenant"},
 		{"invalid tenant", harness.Request{Target: "/tenant", Key: k, Header: []string{"X-Tenant: " + strings.Repeat("t", 256), "X-Account: a", "X-User: u"}}, 400, "invalid_identity", "X-Tenant"},
