@@ -166,7 +166,7 @@ func TestRecipesAcceptCorrectedRequests(t *testing.T) {
 		released, recorded []int
 	}{
 		"defaults":  {defaults, []int{401, 421, 425, 429}, []int{400, 403, 419, 422}},
-		"MCP guide": {mcp, []int{401, 421, 425, 429, 400, 422}, []int{500}},
+		"MCP guide": {mcp, []int{401, 421, 425, 429, 400, 402, 422}, []int{500}},
 		"reference": {defaults + "    " + listed + "\n", []int{401, 421, 425, 429, 400, 403, 419, 422}, []int{500}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -86,6 +86,7 @@ var untested = []string{
 	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
 	"docs/guides/exactly-once.md: sql untested: the examples run these statements",
 	"docs/guides/exactly-once.md: sh untested: needs a service; make test SUITE=examples runs the script",
+	"docs/guides/reverse-proxies.md: apache untested: TestServerStatusStaysPrivate runs it",
 	"docs/guides/reverse-proxies.md: nginx untested: TestDocumentedNginxLocation runs it",
 	"docs/guides/reverse-proxies.md: yaml untested: needs Envoy",
 	"docs/guides/reverse-proxies.md: yaml untested: needs Envoy",
