@@ -8,7 +8,8 @@ store:
   type: file # stored in /var/lib/idemproxy, so keys survive restarts
 routes:
   # Guard every POST, PUT, PATCH and DELETE that has an Idempotency-Key. Other requests pass through.
-  - name: default
+  - &default
+    name: default
     path: /
     missing_header: pass-through # or reject, to require a key
     # Identifies an unknown outcome in `idemproxy keys list`. A business ID such as {json: /order_id} is better. The value
@@ -25,3 +26,6 @@ routes:
     # An API key that never rotates:
     # identity_header: Authorization
     # identity: {permanent: true}
+
+  # Add other routes below. "<<: *default" copies the route above, with its optional key, identity, and reference.
+  # - {<<: *default, name: orders, path: /orders, ttl: 72h}

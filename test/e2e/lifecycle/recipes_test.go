@@ -486,3 +486,37 @@ func TestKeyRotationRecipe(t *testing.T) {
 	startRecipe(t, rotated, up).Send(t, r).WantReplayOf(t, first)
 	up.WantExecutions(t, 1)
 }
+
+// The second route that each starter shows keeps the first one's optional key, identity, and reference.
+func TestStartersSecondRoute(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"README.md", "configs/idemproxy.yaml", "deploy/systemd/idemproxy.yaml", "deploy/docker/config/idemproxy.yaml"} {
+		t.Run(file, func(t *testing.T) {
+			t.Parallel()
+			text, err := os.ReadFile(root + file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			config := regexp.MustCompile(`# (identity_header: Authorization|identity: \{permanent)`).ReplaceAllString(string(text), "$1")
+			if file == "README.md" {
+				config = recipe(t, file, "Protect your service")
+			}
+			_, routes, _ := strings.Cut(config, "\nroutes:")
+			config = "store: {type: file}\nroutes:" + routes
+			up, store := harness.NewUpstream(t, harness.Created), ownStoreFile(t)
+			p := startRecipe(t, config, up, store...)
+			order := harness.Request{Target: "/orders", Key: "order-6", Header: []string{newToken()}}
+			first := p.Send(t, order).WantFresh(t, 201)
+			p.Stop()
+
+			p = startRecipe(t, strings.Replace(config, "# - {<<:", "- {<<:", 1), up, store...)
+			p.Send(t, order).WantReplayOf(t, first)
+			p.Send(t, harness.Request{Target: "/orders"}).WantFresh(t, 201)
+			up.SetHandler(harness.DropConnection())
+			order.Header = []string{newToken()}
+			p.Send(t, order).WantRejected(t, 502, "upstream_failed")
+			p.AwaitLog(t, `"route":"orders"`, "order-6")
+			up.WantExecutions(t, 3)
+		})
+	}
+}
