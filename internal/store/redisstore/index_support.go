@@ -50,7 +50,7 @@ func (s *Store) probeIndex(ctx context.Context) (runID, reason string, err error
 	if s.updatesIndex() {
 		pipe := s.client().Pipeline()
 		for range samples {
-			pipe.Eval(ctx, luaProbeIndex, []string{s.key(driver.ID(".probe." + driver.NewToken())), s.indexKey})
+			pipe.Eval(ctx, luaProbeIndex, []string{s.key(driver.ID(".sample." + driver.NewToken())), s.indexKey})
 		}
 		replies, err = pipe.Exec(ctx)
 	}

@@ -192,6 +192,8 @@ func TestRequestsWaitForStoreBesideSlowRequests(t *testing.T) {
 	var pending []harness.Pending
 	for range slow {
 		pending = append(pending, p.SendAsync(harness.Request{Key: harness.NewKey()}))
+	}
+	for range slow {
 		g.AwaitArrival(t)
 	}
 	cutOff(shim)
