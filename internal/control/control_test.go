@@ -34,6 +34,8 @@ func (p *fakeProgram) Routes() []Route {
 	return []Route{{Rule: &rule, Settings: p.settings}}
 }
 
+func (p *fakeProgram) Warnings() []health.Warning { return nil }
+
 func (p *fakeProgram) Conditions() (bool, []health.Condition) {
 	return !p.draining, []health.Condition{}
 }

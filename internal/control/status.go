@@ -13,6 +13,7 @@ import (
 type processStatus struct {
 	Ready      bool               `json:"ready"`      // the readiness that /readyz reports
 	Conditions []health.Condition `json:"conditions"` // most severe first
+	Warnings   []health.Warning   `json:"traffic_warnings,omitempty"`
 	Version    string             `json:"version"`
 	Go         string             `json:"go"`
 	Replica    string             `json:"replica,omitempty"`
@@ -56,7 +57,7 @@ func (s *Server) status(*http.Request) (any, error) {
 		return nil, fmt.Errorf("read counters: %w", err)
 	}
 	status := processStatus{
-		Ready: ready, Conditions: conditions,
+		Ready: ready, Conditions: conditions, Warnings: s.Program.Warnings(),
 		Version: s.Version, Go: runtime.Version(), Replica: s.Instance,
 		Started: s.started.UTC().Truncate(time.Millisecond), Uptime: int64(time.Since(s.started).Seconds()),
 		LogLevel: s.LogLevel.String(), ReadOnly: s.token == nil, Upstream: s.Upstream,

@@ -123,6 +123,18 @@ const (
 	ReferenceUnreliable = "inexact"
 )
 
+// Values of the "reason" label of idemproxy_traffic_warnings_total, in addition to the Bypass constants.
+const (
+	WarningDifferentBody    = "different_body"
+	WarningSimilarHeader    = "similar_header"
+	WarningChangingIdentity = "changing_identity"
+	WarningMissingIdentity  = "missing_identity"
+	WarningExpiringIdentity = "expiring_identity"
+	WarningChangingCookie   = "changing_cookie"
+	WarningInexactResend    = "inexact_resend"
+	WarningUnmatchedKey     = "unmatched_key"
+)
+
 // other is the label value that is recorded in place of any unrecognized value.
 const other = "other"
 

@@ -29,6 +29,7 @@ func entries() [][2]string {
 		{"conflicts_total"},
 		{"rejects_total"},
 		{"would_total"},
+		{"traffic_warnings_total", "Any client can cause these [warnings](../operations/troubleshooting.md#traffic-warnings), so don't page anyone for them."},
 		{"unmatched_keys_total", "`idemproxy explain METHOD PATH` shows the closest routes."},
 		{"bypasses_total", "If these requests come from your sender, its events are [not deduplicated](../guides/webhooks.md)."},
 		{"in_flight"},

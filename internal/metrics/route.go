@@ -21,6 +21,7 @@ type Route struct {
 	UnknownOutcomes               Counters // by one of Causes
 	ReplayAuths                   Counters // by a Replay constant
 	Bypasses                      Counters // by a Bypass constant
+	TrafficWarnings               Counters // by a Warning or Bypass constant
 	Reconciliations, LookupChecks Counters // by a Lookup constant
 	UnusableReferences            Counters // by a Reference constant
 
@@ -111,6 +112,9 @@ func newRoute(f factory) *Route {
 		Bypasses: f.counters("bypasses_total",
 			"Requests on a webhook route that were forwarded unguarded because they matched it only leniently or their body could not be parsed.",
 			"reason", BypassLenient, BypassUnreadable),
+		TrafficWarnings: f.counters("traffic_warnings_total", "Requests that suggest a wrong setting, by route and reason.", "reason",
+			WarningDifferentBody, WarningSimilarHeader, WarningChangingIdentity, WarningMissingIdentity, WarningExpiringIdentity,
+			WarningChangingCookie, WarningInexactResend, WarningUnmatchedKey, BypassLenient, BypassUnreadable),
 		ReplayAuths: f.counters("replay_auths_total",
 			"Permission checks made before a replay (replay_auth), by route and result.",
 			"result", ReplayAllowed, ReplayDenied, ReplayUnavailable),

@@ -83,12 +83,12 @@ function health(tone, text) {
   setText(byId("health"), text);
 }
 
-// notices shows banners at the top of the page. Each is {tone, text, since, detail, errors}, where
-// the last three are optional.
+// notices shows banners at the top of the page. Each is {tone, text, since, tally, detail, errors}, where
+// the last four are optional.
 function notices(all) {
   const box = byId("notices");
   while (box.children.length > all.length) box.lastChild.remove();
-  all.forEach(({ tone, text, since, detail, errors }, i) => {
+  all.forEach(({ tone, text, since, tally, detail, errors }, i) => {
     if (!box.children[i]) {
       const age = element("span");
       age.ariaHidden = "true"; // otherwise a screen reader would repeat the banner on every update
@@ -100,7 +100,7 @@ function notices(all) {
     const [p, list] = box.children[i].children;
     box.children[i].dataset.tone = tone;
     setText(p.children[0], text + (since ? " since " + formatTime(since) : ""));
-    setText(p.children[1], since ? " (" + formatDuration((now() - since) / 1000) + ")" : "");
+    setText(p.children[1], since ? " (" + formatDuration((now() - since) / 1000) + ")" : tally || "");
     setText(p.children[2], detail ? ": " + detail + "." : "");
     if (list.children.length !== (errors || []).length || (errors || []).some((f, n) => f !== list.children[n].textContent)) {
       list.replaceChildren(...(errors || []).map((f) => element("li", f)));
@@ -212,6 +212,25 @@ const conditions = {
   config_refused: ["warn", "configuration rejected", "The configuration has been out of date"],
 };
 
+// trafficNotices returns one banner for each reason among the traffic warnings. They are guesses, so
+// they don't change the health badge.
+function trafficNotices() {
+  const warnings = status.traffic_warnings || [];
+  return [...new Set(warnings.map((w) => w.reason))].map((reason) => {
+    const group = warnings.filter((w) => w.reason === reason);
+    const { route, message, hint } = group[0];
+    const subject = route ? (group.length > 1 ? "routes " : "route ") + group.map((w) => w.route).join(", ") : "the routes";
+    const total = group.reduce((n, w) => n + w.count, 0);
+    const last = formatTime(Math.max(...group.map((w) => Date.parse(w.last))));
+    return {
+      tone: "warn",
+      text: "Check " + subject + ": " + message,
+      tally: total === 1 ? " (once, at " + last + ")" : " (" + count(total) + " times, last at " + last + ")",
+      errors: hint.split("; ").map((part) => part[0].toUpperCase() + part.slice(1) + "."),
+    };
+  });
+}
+
 // showHealth shows the health conditions, most severe first.
 function showHealth() {
   const all = status.conditions.map((t) => {
@@ -220,6 +239,7 @@ function showHealth() {
     return { tone, word, text, since: Date.parse(t.since), detail: t.detail, errors: t.errors };
   });
   health(all[0]?.tone || "good", all[0]?.word || "serving");
+  all.push(...trafficNotices());
   if (status.read_only) all.push({ tone: "neutral", text: "This page is read-only. Set control.token_file to resolve keys here." });
   notices(all);
   byId("acknowledge").hidden = status.read_only || !lostData();

@@ -33,6 +33,8 @@ groups:
     expr: "sum by (route, outcome) (rate(idemproxy_would_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_14_0
     expr: "sum by (route) (rate(idemproxy_clients_gone_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
+  - record: panel_51_0
+    expr: "sum by (route, reason) (rate(idemproxy_traffic_warnings_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m])) \u003e 0"
   - record: panel_16_0
     expr: "sum by (route, cause) (increase(idemproxy_unknown_outcomes_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_16_1

@@ -159,3 +159,19 @@ func (b *tab) checkContrast(t *testing.T) {
 		t.Error(fmt.Sprint("insufficient contrast: ", p))
 	}
 }
+
+// A traffic warning gets a notice with its remedy, but the instance stays healthy.
+func TestTrafficWarnings(t *testing.T) {
+	t.Parallel()
+	p := start(t, setup{upstream: newUpstream(t).URL, routes: "[{name: orders, path: /orders, identity_header: X-User}]"})
+	for _, path := range []string{"/orders", "/orders", "/other"} {
+		p.send(t, path, "key", "")
+	}
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.waitText("#notices", "Check route orders: request has a key but no identity (2 times")
+	b.waitText("#notices", "a route of its own")
+	b.waitText("#notices", "matches no route (once")
+	b.waitText("#health", "serving")
+	b.screenshot("traffic-warnings")
+}

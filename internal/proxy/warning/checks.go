@@ -1,0 +1,151 @@
+package warning
+
+import (
+	"cmp"
+	"hash/maphash"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/dedup/selector"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/bearer"
+	"idemproxy/internal/router"
+)
+
+// CheckRequest examines a request and the results of its validation. key is empty if the client sent none.
+func (w *Watcher) CheckRequest(r *http.Request, key policy.Key, op *policy.Operation, rej *rejection.Rejection) {
+	switch {
+	case rej == nil && op.ID != "":
+		w.checkIdentityChange(r, key, op)
+		w.checkIdentityExpiry(r, op)
+	case rej == nil, rej.Reason == rejection.MissingKey:
+		w.checkHeaderNames(r)
+	case rej.Reason == rejection.MissingIdentity && key != "":
+		w.warn(missingIdentity)
+	}
+}
+
+// checkIdentityChange warns if the same key and request recently had another ID. Without a fingerprint, it can't
+// tell a retry from another client's request.
+func (w *Watcher) checkIdentityChange(r *http.Request, key policy.Key, op *policy.Operation) {
+	if key == "" || op.Fingerprint == (policy.Fingerprint{}) {
+		return
+	}
+	// The host and path can be part of the ID without being part of the fingerprint.
+	request := maphash.Comparable(w.seed, struct {
+		key          policy.Key
+		fingerprint  policy.Fingerprint
+		host, target string
+	}{key, op.Fingerprint, r.Host, op.Target})
+	if w.detector.recent.changed(request, maphash.String(w.seed, string(op.ID))) {
+		w.warn(changingIdentity)
+	}
+}
+
+// checkIdentityExpiry warns if an identity that is declared permanent is a token that expires. Parsing a token is
+// expensive, so the check pauses for a second after each warning.
+func (w *Watcher) checkIdentityExpiry(r *http.Request, op *policy.Operation) {
+	if !w.rule.Identity.Permanent {
+		return
+	}
+	expires := func(name string) bool {
+		value := r.Header.Get(name)
+		return strings.Contains(value, ".") && !w.seenWithin(expiringIdentity, time.Second) && bearer.Expires(value)
+	}
+	selectedExpires := op.IdentityFrom != nil && expires(op.IdentityFrom.Header)
+	if selectedExpires || slices.ContainsFunc(w.identityHeaders, expires) {
+		w.warn(expiringIdentity)
+	}
+}
+
+// commonKeyHeaders are the header names that may be logged. Any other name is client data.
+var commonKeyHeaders = []string{
+	"Idempotency-Key", "X-Idempotency-Key", "Idempotence-Key", "X-Idempotence-Key", "Idempotent-Key", "X-Idempotent-Key",
+	"Idempotency-Token", "X-Idempotency-Token", "Idempotency-Id", "X-Idempotency-Id", "Idempotencykey",
+}
+
+// checkHeaderNames warns if a request without a key has a header that seems to hold one.
+func (w *Watcher) checkHeaderNames(r *http.Request) {
+	if len(w.rule.HeaderName) == 0 {
+		return
+	}
+	for name := range r.Header {
+		switch {
+		case !strings.Contains(name, "dempoten"): // in a canonical name, only the case of the first letter varies
+		case slices.Contains(commonKeyHeaders, name):
+			w.warn(similarHeader, zap.String("header", name))
+			return
+		case strings.HasSuffix(name, "Key"), strings.HasSuffix(name, "key"), strings.HasSuffix(name, "Token"):
+			w.warn(similarHeader)
+			return
+		}
+	}
+}
+
+// CheckReplay examines a request that counts as a duplicate of the recorded one.
+func (w *Watcher) CheckReplay(op *policy.Operation, record *dedup.Record) {
+	if op.BodySum != 0 && record.BodySum != 0 && op.BodySum != record.BodySum {
+		w.warn(differentBody)
+	}
+}
+
+// cookieChangeLimit is the number of consecutive responses that must change a cookie to cause a warning. A single
+// change is normal, for example after a login.
+const cookieChangeLimit = 3
+
+// CheckResponse examines the response to an executed request. It warns if the upstream keeps changing a cookie that
+// the route's keys depend on.
+func (w *Watcher) CheckResponse(r *http.Request, op *policy.Operation, response http.Header) {
+	names := append(make([]string, 0, 8), w.rule.Fingerprint.Cookies...) // constant capacity avoids a heap allocation
+	if from := op.IdentityFrom; from != nil && from.Cookie != "" {
+		names = append(names, from.Cookie)
+	}
+	if len(names) == 0 {
+		return
+	}
+	for _, line := range response["Set-Cookie"] {
+		name, value := policy.SplitSetCookie(line)
+		i := slices.IndexFunc(names, func(pattern string) bool { return selector.MatchesCookie(pattern, name) })
+		if i < 0 || !policy.ChangesCookie(policy.Header(r.Header), name, value) {
+			continue
+		}
+		if w.cookieChanges.Add(1) >= cookieChangeLimit {
+			w.warn(changingCookie, zap.String("cookie", names[i]))
+		}
+		return
+	}
+	w.cookieChanges.Store(0)
+}
+
+// CheckBypass warns if a finished request was not guarded although it may be a real event.
+func (w *Watcher) CheckBypass(op *policy.Operation) {
+	switch op.Unguarded.Kind {
+	case policy.UnguardedLenient:
+		w.metrics.Bypasses.Inc(metrics.BypassLenient)
+		w.warn(inexactMatch)
+	case policy.UnguardedUnreadable:
+		w.metrics.Bypasses.Inc(metrics.BypassUnreadable)
+		w.warn(unreadableBody)
+	default:
+	}
+}
+
+// InexactResend reports a request that the upstream deduplicates, but that could not have been resent.
+func (w *Watcher) InexactResend() { w.warn(inexactResend) }
+
+// UnmatchedKey reports a request that has a key but matches no route. It logs the method and, unless the Watcher's
+// rule redacts it, the path.
+func (w *Watcher) UnmatchedKey(r *http.Request) {
+	w.detector.metrics.UnmatchedKeys.Inc()
+	if w.count(unmatchedKey) {
+		info := w.rule.Describe(selector.Request{Method: r.Method, Target: router.Target(r), Header: policy.Header(r.Header)})
+		w.log(unmatchedKey, zap.String("method", info.Method), zap.String("path", cmp.Or(info.Path, "(redacted)")))
+	}
+}

@@ -1,0 +1,80 @@
+package warning
+
+import (
+	"time"
+
+	"idemproxy/internal/metrics"
+)
+
+// A reason is an index into texts.
+type reason int
+
+const (
+	differentBody reason = iota
+	similarHeader
+	changingIdentity
+	missingIdentity
+	expiringIdentity
+	changingCookie
+	inexactMatch
+	unreadableBody
+	inexactResend
+	unmatchedKey
+)
+
+// texts describes each reason. A hint gives the consequence, the remedy, and the harmless cause if there is one.
+// It must never advise removing an identity, because a stranger could provoke that advice.
+var texts = [...]struct {
+	label, message, hint string
+	logInterval          time.Duration // overrides the default
+}{
+	differentBody: {
+		label: metrics.WarningDifferentBody, message: "requests with different bodies count as duplicates",
+		hint: "if they are different events, enforcement drops all but the first, so set key_from to a value that is unique to each event; " +
+			"this is harmless if the sender changes the body of a redelivery, for example to count attempts",
+	},
+	similarHeader: {
+		label: metrics.WarningSimilarHeader, message: "request has its key in a header that the route does not read",
+		hint: "the key is ignored, so add the client's header, such as X-Idempotency-Key, to header_name; " +
+			"this is harmless if the header is meant only for your service",
+	},
+	changingIdentity: {
+		label: metrics.WarningChangingIdentity, message: "the same key and request arrived under two identities",
+		hint: "if a client's credentials change between attempts, each retry executes again, so identify clients by a stable value, such as identity.jwt " +
+			"or a header that your gateway sets; this is harmless if two clients chose the same key",
+	},
+	missingIdentity: {
+		label: metrics.WarningMissingIdentity, message: "request has a key but no identity",
+		hint: "enforcement rejects such requests, so give each webhook or public endpoint a route of its own; " +
+			"this is harmless if a client merely forgot its credentials",
+	},
+	expiringIdentity: {
+		label: metrics.WarningExpiringIdentity, message: "a permanent identity is a token that expires",
+		hint: "a retry with a refreshed token executes again, so use identity.jwt instead; this is harmless if your service does not accept such tokens",
+	},
+	changingCookie: {
+		label: metrics.WarningChangingCookie, message: "responses keep changing a cookie that identifies the client",
+		hint: "a resubmission with the new value is not recognized as a duplicate, so list a stable cookie or the form's CSRF token first in identity.from; " +
+			"this is harmless after several logins in a row",
+	},
+	inexactMatch: {
+		label: metrics.BypassLenient, message: "request bypassed its route",
+		hint: "its method, host, or path is not exactly the route's, so it was not deduplicated; compare the sender's URL and method override with the route; " +
+			"this is harmless if the request did not come from your sender",
+	},
+	unreadableBody: {
+		label: metrics.BypassUnreadable, message: "request bypassed its route",
+		hint: "its body cannot be parsed, so it was not deduplicated; compare the sender's body with key_from; " +
+			"this is harmless if the request did not come from your sender",
+	},
+	inexactResend: {
+		label: metrics.WarningInexactResend, message: "request matches a resending route only leniently",
+		hint: "its unknown outcome would be held instead of resent, so add a route with the exact method and path that the client sends",
+	},
+	unmatchedKey: {
+		label: metrics.WarningUnmatchedKey, message: "request with an idempotency key matches no route",
+		hint: "such requests are forwarded unguarded; run `idemproxy explain METHOD PATH` to see the closest routes; " +
+			"this is harmless if the endpoint needs no protection",
+		logInterval: time.Minute, // each line may reveal another path
+	},
+}

@@ -1,0 +1,122 @@
+package operations
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// A watchedProxy has the README's route and a webhook route, both in one mode.
+type watchedProxy struct {
+	*harness.ControlledProxy
+	up      *harness.Upstream
+	observe bool
+}
+
+func forEachWatchedMode(t *testing.T, test func(*testing.T, watchedProxy)) {
+	for _, mode := range []string{"enforce", "observe"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			up := harness.NewUpstream(t, harness.Created)
+			p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: fmt.Sprintf(`
+  - {name: default, mode: %[1]s, path: /, missing_header: pass-through, identity_header: Authorization, identity: {permanent: true}}
+  - {name: hook, mode: %[1]s, path: /hook, preset: webhook, key_from: [{json: /id}]}`, mode)})
+			test(t, watchedProxy{p, up, mode == "observe"})
+		})
+	}
+}
+
+// awaitIdle waits until all requests have been examined, which observe mode does in the background.
+func (p watchedProxy) awaitIdle(t *testing.T) {
+	t.Helper()
+	p.AwaitMetrics(t, map[string]float64{`in_flight{route="default"}`: 0, `in_flight{route="hook"}`: 0})
+}
+
+// wantWarnings checks the warnings in the status, and that the instance is healthy.
+func (p watchedProxy) wantWarnings(t *testing.T, want string) {
+	t.Helper()
+	status := harness.DecodeControl[struct {
+		Ready      bool
+		Conditions []any
+		Warnings   []struct {
+			Route, Reason string
+			Count         int
+		} `json:"traffic_warnings"`
+	}](t, p.Call(t, "GET", "/api/status", ""), 200, "")
+	if fmt.Sprint(status.Warnings) != want || !status.Ready || len(status.Conditions) > 0 {
+		t.Fatalf("got %+v, want a healthy instance with the warnings %s", status, want)
+	}
+}
+
+func webhookEvent(id, data int) harness.Request {
+	return harness.Request{Target: "/hook", Header: []string{"Content-Type: application/json; v=sekrit"}, Body: fmt.Sprintf(`{"id":"sekrit%d","data":%d}`, id, data)}
+}
+
+func TestTrafficRevealsWrongSetting(t *testing.T) {
+	t.Parallel()
+	const requests = 20
+	for _, c := range []struct {
+		reason, route, remedy string
+		executions, count     int
+		request               func(i int) harness.Request
+	}{
+		{"different_body", "hook", "key_from", 1, requests - 1, func(i int) harness.Request { return webhookEvent(1, i) }},
+		{"similar_header", "default", "header_name", requests, requests, func(i int) harness.Request {
+			name := []string{"X-sekrit-Idempotency-Key", "X-Idempotency-Key"}[i%2]
+			return harness.Request{Header: []string{name + ": sekrit", "Authorization: Bearer sekrit"}}
+		}},
+		{"changing_identity", "default", "stable value", requests, requests - 1, func(i int) harness.Request {
+			return harness.Request{Key: "sekrit", Header: []string{fmt.Sprint("Authorization: Acme-HMAC sekrit", i)}, Body: "sekrit"}
+		}},
+		{"missing_identity", "default", "route of its own", 0, requests, func(int) harness.Request { return harness.Request{Key: "sekrit"} }},
+	} {
+		t.Run(c.reason, func(t *testing.T) {
+			forEachWatchedMode(t, func(t *testing.T, p watchedProxy) {
+				for i := range requests {
+					p.Send(t, c.request(i))
+					p.awaitIdle(t)
+				}
+				if p.observe {
+					p.up.WantExecutions(t, requests)
+				} else {
+					p.up.WantExecutions(t, c.executions)
+				}
+				p.wantWarnings(t, fmt.Sprintf("[{%s %s %d}]", c.route, c.reason, c.count))
+				p.AwaitMetrics(t, map[string]float64{fmt.Sprintf("traffic_warnings_total{reason=%q,route=%q}", c.reason, c.route): float64(c.count)})
+				p.AwaitLog(t, `"level":"warn"`, c.reason, c.remedy, "harmless")
+				p.Stop()
+				if log := strings.ToLower(p.Log.String()); strings.Count(log, "#traffic-warnings") != 1 || strings.Contains(log, "sekrit") {
+					t.Errorf("want one warning and no client data in the log:\n%s", log)
+				}
+			})
+		})
+	}
+}
+
+// Ten clients number their keys in the same way, and send every request three times, concurrently.
+func TestCorrectTrafficRaisesNoWarning(t *testing.T) {
+	t.Parallel()
+	forEachWatchedMode(t, func(t *testing.T, p watchedProxy) {
+		const rounds = 100
+		for i := range rounds {
+			key := fmt.Sprint("invoice-", i/10)
+			payment := harness.Request{Key: key, Body: fmt.Sprint("amount=", i), Header: []string{fmt.Sprint("Authorization: Bearer client", i%10), "X-Idempotency-Key: " + key}}
+			var pending []harness.Pending
+			for range 3 {
+				pending = append(pending, p.SendAsync(payment), p.SendAsync(webhookEvent(i, i)), p.SendAsync(harness.Request{Target: "/login"}))
+			}
+			for _, response := range pending {
+				response.Wait(t)
+			}
+		}
+		p.awaitIdle(t)
+		if p.observe {
+			p.up.WantExecutions(t, 9*rounds)
+		} else {
+			p.up.WantExecutions(t, 5*rounds) // a payment, an event, and three logins
+		}
+		p.wantWarnings(t, "[]")
+	})
+}
