@@ -49,6 +49,13 @@ func TestStarts(t *testing.T) {
 		"deleted versioned route":   {"all /, b identity v2", "all /"},
 		"narrowed route":            {"all /, b /b/ identity", "all /, b /b/c identity!blocked"},
 		"webhook added":             {"all /", "all /, b webhook", "all /, b webhook", "all / identity, b webhook!blocked"},
+		"added webhook changed":     {"all /", "all /, b webhook", "all /, b webhook tenant!blocked", "all /"},
+		"added webhook moved":       {"all /", "all /, b webhook", "all /, b /b webhook"},
+		"edit after a rollback":     {"all /", "all / identity v2", "all /", "all /, b"},
+		"mistake after a rollback":  {"all / identity v2", "all /", "all / identity v2", "all / identity v2, b!blocked"},
+		"mistake in observe mode":   {"all / v2", "all / v2, b observe", "all / v2, b!blocked"},
+		"first route deleted":       {"b identity", "all /, b identity", "all /"},
+		"rollback to a mismatch":    {"all /!0.6", "all /, b identity", "all /, b", "all /, b identity"},
 		"webhook with derived keys": {"all / derived", "all / derived, b webhook!blocked"},
 		"same key IDs":              {"a jwks-a", "a jwks-a fingerprint", "a jwks-b"},
 	} {

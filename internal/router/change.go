@@ -39,7 +39,10 @@ func (rs *Router) CheckReload(after *Router) error {
 }
 
 // A Handover is an old route, and the next route for some of its requests.
-type Handover struct{ Old, Next *Route }
+type Handover struct {
+	Old, Next *Route
+	Requests  []*http.Request // samples
+}
 
 // A Change is a Handover after which the requests have other keys.
 type Change struct {
@@ -53,16 +56,40 @@ type Change struct {
 // KeyChanges returns the changes that would cause a retry to be executed again if the given Router
 // replaced rs.
 func (rs *Router) KeyChanges(after *Router) (changes []Change) {
-	changesKeys := func(old, next *policy.Rule) bool { return len(old.ChangesKeys(next)) > 0 }
+	changesKeys := func(old, next *policy.Rule) bool { return len(rs.changedSettings(after, old, next)) > 0 }
 	for _, h := range rs.handovers(after, changesKeys) {
 		isRival := func(other, next *policy.Rule) bool {
 			differs := other.Version != h.Old.Rule.Version || changesKeys(other, h.Old.Rule) || changesKeys(h.Old.Rule, other)
 			return next == h.Next.Rule && differs
 		}
 		merged := len(rs.handovers(after, isRival)) > 0
-		changes = append(changes, Change{h, h.Old.Rule.ChangesKeys(h.Next.Rule), merged})
+		changes = append(changes, Change{h, rs.changedSettings(after, h.Old.Rule, h.Next.Rule), merged})
 	}
 	return changes
+}
+
+// changedSettings is like policy.Rule.ChangesKeys. But if old was deleted, a version that next already had is
+// no sign that the operator wants to discard old's keys.
+func (rs *Router) changedSettings(after *Router, old, next *policy.Rule) []string {
+	if old.Version == next.Version || after.named(old.Name) != nil {
+		return old.ChangesKeys(next)
+	}
+	if earlier := rs.named(next.Name); earlier == nil || earlier.Version != next.Version {
+		return old.ChangesKeys(next)
+	}
+	sameVersion := *next
+	sameVersion.Version = old.Version
+	return append([]string{"version"}, old.ChangesKeys(&sameVersion)...)
+}
+
+// named returns the rule with the given name, or nil.
+func (rs *Router) named(name string) *policy.Rule {
+	for _, rt := range rs.all {
+		if rt.Rule.Name == name {
+			return rt.Rule
+		}
+	}
+	return nil
 }
 
 // Path returns the path of the first setting that differs, such as "routes[1].identity_header".
@@ -81,7 +108,7 @@ func (c Change) Message() string {
 // remedy gives two ways to end the error, of which the first keeps the keys.
 func (c Change) remedy() string {
 	old, next, settings := c.Old.Rule.Name, c.Next.Rule.Name, strings.Join(c.Settings, ", ")
-	keep := fmt.Sprintf("set %s as on route %q", settings, old)
+	keep := fmt.Sprintf("set %s as on route %q before this change", settings, old)
 	switch {
 	case c.Merged && old == next:
 		keep = fmt.Sprintf("restore the earlier %s, and the routes whose requests it has taken over", settings)
@@ -93,6 +120,9 @@ func (c Change) remedy() string {
 	discard := fmt.Sprintf("give route %q a version that you have not used before", next)
 	if c.Merged && old != next {
 		discard = fmt.Sprintf("give these requests a route of their own, with a version that you have not used before; a new version on route %q would discard its other keys too", next)
+		if c.Settings[0] == "version" {
+			discard += fmt.Sprintf(". To delete route %q, first deploy it with the key settings and version of route %q", old, next)
+		}
 	}
 	return fmt.Sprintf("To keep the keys, %s. To discard them, %s. A new version lets completed and held keys run again, so first read %s", keep, discard, procedure)
 }
@@ -106,11 +136,15 @@ func (rs *Router) handovers(after *Router, match func(old, next *policy.Rule) bo
 				continue
 			}
 			for _, r := range sampleRequests(a.Rule, b.Rule) {
-				h := Handover{rs.Match(r, nil), after.Match(r, nil)}
-				enforced := isEnforced(h.Old) && isEnforced(h.Next)
-				if enforced && match(h.Old.Rule, h.Next.Rule) && !slices.Contains(found, h) {
-					found = append(found, h)
+				old, next := rs.Match(r, nil), after.Match(r, nil)
+				if !isEnforced(old) || !isEnforced(next) || !match(old.Rule, next.Rule) {
+					continue
 				}
+				i := slices.IndexFunc(found, func(h Handover) bool { return h.Old == old && h.Next == next })
+				if i < 0 {
+					i, found = len(found), append(found, Handover{Old: old, Next: next})
+				}
+				found[i].Requests = append(found[i].Requests, r)
 			}
 		}
 	}

@@ -25,6 +25,9 @@ func (w *Watcher) CheckRequest(r *http.Request, key policy.Key, op *policy.Opera
 	case rej == nil && op.ID != "":
 		w.checkIdentityChange(r, key, op)
 		w.checkIdentityExpiry(r, op)
+		if op.FromFingerprint { // a retry after the window would execute again
+			w.checkHeaderNames(r)
+		}
 	case rej == nil, rej.Reason == rejection.MissingKey:
 		w.checkHeaderNames(r)
 	case rej.Reason == rejection.MissingIdentity && key != "":

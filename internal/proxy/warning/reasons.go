@@ -45,7 +45,7 @@ var texts = [...]struct {
 	},
 	missingIdentity: {
 		label: metrics.WarningMissingIdentity, message: "request has a key but no identity",
-		hint: "enforcement rejects such requests, so give each webhook or public endpoint a route of its own; " +
+		hint: "enforcement rejects such requests, so give each webhook or public endpoint a route of its own, with its own version; " +
 			"this is harmless if a client merely forgot its credentials",
 	},
 	expiringIdentity: {

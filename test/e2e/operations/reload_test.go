@@ -190,7 +190,7 @@ func TestUnknownOutcomePolicyIsExported(t *testing.T) {
 	p.AwaitMetrics(t, map[string]float64{gauge("hook"): 1, gauge("orders"): 1, gauge("payments"): 0})
 }
 
-// A change to how keys are built requires a restart, because the change would cause retries of
+// A reload rejects a change to how keys are built, because the change would cause retries of
 // earlier requests to be executed again.
 func TestReloadRejectsKeyScopeChange(t *testing.T) {
 	t.Parallel()
