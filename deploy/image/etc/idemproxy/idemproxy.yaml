@@ -7,7 +7,5 @@ upstream:
 #   a JWT                IDEMPROXY_DEFAULTS_IDENTITY_JWT_CLAIM=sub, with …_JWT_JWKS_URL, …_JWT_ISSUER and …_JWT_AUDIENCE
 #   an API key           IDEMPROXY_DEFAULTS_IDENTITY_HEADER=Authorization and IDEMPROXY_DEFAULTS_IDENTITY_PERMANENT=true
 # IDEMPROXY_DEFAULTS_REFERENCE_HEADER=Idempotency-Key identifies unknown outcomes, but logs the keys.
-routes:
-  - name: default
-    path: /
-    missing_header: pass-through
+# This file lists no routes, so every IDEMPROXY_DEFAULTS_… variable applies to the built-in route.
+# IDEMPROXY_ROUTES_… variables replace that route; see "Add a route" in docs/guides/compose.md.

@@ -1,0 +1,35 @@
+package lifecycle
+
+import (
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+// Until 0.6.0, the image's file listed a route that overrode the variable. That route's keys must stay valid.
+func TestImageFileAppliesMissingHeaderVariable(t *testing.T) {
+	t.Parallel()
+	const file = "deploy/image/etc/idemproxy/idemproxy.yaml"
+	for mode, executions := range map[string]int{"pass-through": 2, "reject": 0, "derive": 1} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			up := harness.NewUpstream(t, harness.Created)
+			env := append(ownStoreFile(t), "IDEMPROXY_STORE_TYPE=file", "IDEMPROXY_DEFAULTS_MISSING_HEADER="+mode)
+			if mode == "derive" {
+				env = append(env, "IDEMPROXY_DEFAULTS_KEY_FROM_0_HEADER=X-Order", "IDEMPROXY_DEFAULTS_IDENTITY_HEADER=X-Account")
+			}
+			listed := []string{"IDEMPROXY_ROUTES_0_NAME=default", "IDEMPROXY_ROUTES_0_PATH=/", "IDEMPROXY_ROUTES_0_MISSING_HEADER=pass-through"}
+			p := startFile(t, file, up, append(listed, env...)...)
+			keyed := harness.Request{Key: harness.NewKey(), Header: []string{"X-Account: acme"}}
+			first := p.Send(t, keyed).WantFresh(t, 201)
+			p.Stop()
+
+			p = startFile(t, file, up, env...)
+			p.Send(t, keyed).WantReplayOf(t, first)
+			for range 2 {
+				p.Send(t, harness.Request{Header: []string{"X-Order: order-17", "X-Account: acme"}})
+			}
+			up.WantExecutions(t, 1+executions)
+		})
+	}
+}
