@@ -3,7 +3,9 @@ package control
 import (
 	"crypto/sha256"
 	"crypto/subtle"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/http"
 	"net/url"
@@ -28,6 +30,10 @@ func ReadToken(file string) (string, error) {
 
 func readDigest(file string) (tokenDigest, error) {
 	token, err := ReadToken(file)
+	if errors.Is(err, fs.ErrPermission) {
+		return tokenDigest{}, fmt.Errorf("%w; the proxy runs as user %d, so make that user the file's owner, or, if the file is mounted "+
+			"into a container, keep it in a private directory on the host and run `chmod 644` on the file", err, os.Geteuid())
+	}
 	if err != nil {
 		return tokenDigest{}, err
 	}
