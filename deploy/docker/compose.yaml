@@ -4,7 +4,8 @@
 #   curl -i http://127.0.0.1:8080/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 #
 # Put your routes in config/idemproxy.yaml, and deploy your service with redeploy.sh. Clients can't
-# connect while the proxy itself restarts; compose.ha.yaml avoids that.
+# connect while the proxy itself restarts; compose.ha.yaml avoids that. docs/guides/compose.md shows
+# how to get the metrics and the status page, and how to check that clients reach the proxy.
 name: idemproxy
 
 services:

@@ -16,14 +16,16 @@ import (
 
 // This file runs the blocks of docs/guides/compose.md in front of an application that exits immediately on SIGTERM.
 
-// guideBlock returns the guide's first code block in the given language.
-func guideBlock(t *testing.T, language string) string {
+// guideBlock returns the guide's first code block that is in the given language and contains text.
+func guideBlock(t *testing.T, language, text string) string {
 	t.Helper()
-	m := regexp.MustCompile("(?s)```" + language + " [^\n]*\n(.*?)```").FindStringSubmatch(read(t, root+"/docs/guides/compose.md"))
-	if m == nil {
-		t.Fatalf("the guide has no %s block", language)
+	for _, m := range regexp.MustCompile("(?s)```"+language+" [^\n]*\n(.*?)```").FindAllStringSubmatch(read(t, root+"/docs/guides/compose.md"), -1) {
+		if strings.Contains(m[1], text) {
+			return m[1]
+		}
 	}
-	return m[1]
+	t.Fatalf("the guide has no %s block with %q", language, text)
+	return ""
 }
 
 // newPastedProject returns a project in an empty directory, to which the guide's service has been added.
@@ -31,7 +33,7 @@ func newPastedProject(t *testing.T) *project {
 	t.Helper()
 	dir, provider := t.TempDir(), newProvider(t)
 	app := fmt.Sprintf("name: shop\nservices:\n  app:\n    image: shop:1\n    environment: {RELEASE: a, LISTEN: \":3000\", PROVIDER_URL: %q}\n", provider.URL)
-	text := strings.Replace(guideBlock(t, "yaml"), "services:\n", app, 1)
+	text := strings.Replace(guideBlock(t, "yaml", "image:"), "services:\n", app, 1)
 	check(t, os.WriteFile(filepath.Join(dir, "compose.yaml"), []byte(text), 0o644))
 	p := openProject(t, dir, "compose.yaml")
 	p.provider = provider
@@ -67,7 +69,7 @@ func TestProxyAndServiceInOneContainer(t *testing.T) {
 	parallel(t)
 	p := newPastedProject(t)
 	const base = "FROM redis:7-alpine\nCOPY --from=shop:1 /shop /\n" // any image with a shell
-	dockerfile := base + strings.Replace(guideBlock(t, "dockerfile"), `"node", "server.js"`, `"/shop"`, 1)
+	dockerfile := base + strings.Replace(guideBlock(t, "dockerfile", "ENTRYPOINT"), `"node", "server.js"`, `"/shop"`, 1)
 	check(t, os.WriteFile(filepath.Join(p.dir, "Dockerfile"), []byte(dockerfile), 0o644))
 	check(t, os.WriteFile(filepath.Join(p.dir, "entrypoint.sh"), []byte(read(t, root+"/deploy/entrypoint/entrypoint.sh")), 0o755))
 	docker(t, "build", "--tag", "shop:guarded", p.dir)
