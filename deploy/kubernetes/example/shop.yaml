@@ -1,4 +1,4 @@
-# An existing application. Its Service targets a port name, and its probes use the port number.
+# An existing application. Its Service and its readiness probe use a port name, and its other probes use the number.
 apiVersion: v1
 kind: Service
 metadata:
@@ -32,7 +32,7 @@ spec:
           ports:
             - {name: http, containerPort: 8080}
           readinessProbe:
-            httpGet: {path: /payments, port: 8080}
+            httpGet: {path: /payments, port: http}
             periodSeconds: 2
           livenessProbe:
             httpGet: {path: /payments, port: 8080}

@@ -1,5 +1,5 @@
 # Adds idemproxy to a Deployment, and moves the port name that its Service targets to the proxy.
-# Check the three conditions in docs/guides/kubernetes.md first. Then replace these values:
+# Read the warning and the three conditions in docs/guides/kubernetes.md first. Then replace these values:
 # http (your Service's targetPort), 8080, /health, the image, the store, and shop (Deployment, container and key prefix).
 # If your container's port says `protocol: TCP`, add that to both of its ports here, or Kustomize won't rename it.
 #
@@ -8,6 +8,7 @@
 # better. The value is logged, so remove it if keys contain personal data, or if nothing but the key protects a response.
 #
 # This configuration fails `validate --strict` until you add one of these ways to identify your clients to env.
+# If the proxy is already running, follow "Add an identity later" in the guide.
 # A header that your gateway sets:
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_HEADER, value: X-Account}
 #   - {name: IDEMPROXY_DEFAULTS_REPLAY_SCOPE_HEADERS, value: ""}

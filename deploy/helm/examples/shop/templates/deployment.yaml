@@ -50,8 +50,8 @@ spec:
           ports: # the Service targets the name http, so a pod with the sidecar gives that name to the proxy's port
             - {name: app, containerPort: 8080}
             - {name: http, containerPort: {{ include "idemproxy.sidecar.port" $proxy }}}
-          readinessProbe: # not through the proxy, where `idemproxy pause` would fail it
-            httpGet: {path: /payments, port: 8080}
+          readinessProbe: # through the proxy, so that a wrong port stalls the rollout; other probes must use 8080
+            httpGet: {path: /payments, port: http}
             periodSeconds: 2
           lifecycle:
             preStop:
