@@ -1,0 +1,201 @@
+package kube
+
+import (
+	"crypto/rand"
+	"net/http"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
+	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/yaml"
+
+	"idemproxy/test/deploy/traffic"
+)
+
+// guideBlock returns the first code block of the Kubernetes guide that contains text.
+func guideBlock(t *testing.T, text string) string {
+	t.Helper()
+	for _, block := range regexp.MustCompile("(?s)```.*?\n(.*?)```").FindAllStringSubmatch(read(t, "../../../docs/guides/kubernetes.md"), -1) {
+		if strings.Contains(block[1], text) {
+			return block[1]
+		}
+	}
+	t.Fatalf("the guide has no code block with %q", text)
+	return ""
+}
+
+// shell runs a script of kubectl commands in the namespace and in dir, and returns its output.
+func (n *namespace) shell(dir, script string) string {
+	n.t.Helper()
+	cmd := exec.CommandContext(n.t.Context(), "bash", "-ec", `kubectl() { command kubectl --namespace "$0" "$@"; }; `+script, n.name)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		n.t.Fatalf("%s%v\n%s", script, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// edit replaces text in a file, and returns a function that restores the file.
+func edit(t *testing.T, name, old, replacement string) (undo func()) {
+	t.Helper()
+	before := read(t, name)
+	write(t, name, replace(t, before, old, replacement))
+	return func() { write(t, name, before) }
+}
+
+// addVariables adds the items of a YAML list to the proxy's env in the patch in dir.
+func addVariables(t *testing.T, dir, list string) (undo func()) {
+	t.Helper()
+	return edit(t, dir+"/sidecar-patch.yaml", " env:\n", " env:\n"+strings.ReplaceAll(list, "- {", "            - {"))
+}
+
+// quickExample is like example, but the application listens immediately, so it is never the reason for an unready pod.
+func (n *namespace) quickExample() (dir string) {
+	n.t.Helper()
+	dir = n.example()
+	edit(n.t, dir+"/shop.yaml", "value: "+bootDelay.String(), "value: 0s")
+	return dir
+}
+
+// TestLaterChanges follows the guide to add a route and an identity while a key is held.
+func TestLaterChanges(t *testing.T) {
+	n := newNamespace(t)
+	n.installRedis()
+	dir := n.quickExample()
+	n.deployShop("apply", "--kustomize", dir)
+	n.awaitKeySettings("deployment/shop")
+	completed, held := n.payments("shop"), n.holdKey()
+	routes := guideBlock(t, "ROUTES_1_TTL")
+
+	n.step("a route with an identity stalls the rollout", func(n *namespace) {
+		defer addVariables(n.t, dir, routes+"- {name: IDEMPROXY_ROUTES_1_IDENTITY_HEADER, value: X-Account}\n")()
+		n.requireFlawless("shop", 0, func() {
+			n.requireStall(dir, func(pod string) bool {
+				// The restart shows that the first attempt wrote nothing that would let the second one start.
+				logs, _ := n.try("", "kubectl", "logs", pod, "--container", "idemproxy")
+				state := n.kubectl("get", "pod", pod, "--output", "jsonpath={..initContainerStatuses[0].restartCount} {..lastState.terminated.exitCode}")
+				return strings.Contains(logs, "key settings changed") && !strings.HasPrefix(state, "0") && strings.HasSuffix(state, " 2")
+			})
+		})
+		n.requireHeld(held, "outcome_unknown")
+	})
+	n.step("a route with a ttl keeps the keys", func(n *namespace) {
+		addVariables(n.t, dir, routes)
+		n.requireFlawless("shop", 0, func() { n.deployShop("apply", "--kustomize", dir) })
+		n.requireHeld(held, "outcome_unknown")
+		n.requireReplays("shop", completed)
+		if out := n.shell(dir, "kubectl exec deployment/shop --container idemproxy -- /idemproxy keys list --route payments"); !strings.Contains(out, "completed") {
+			n.t.Errorf("the new route has no completed key:\n%s", out)
+		}
+	})
+	n.step("add an identity", func(n *namespace) {
+		list, resolve, _ := strings.Cut(guideBlock(n.t, "keys resolve"), "\n")
+		hash := regexp.MustCompile(`[\w-]{43}`).FindString(n.shell(dir, list))
+		n.shell(dir, replace(n.t, resolve, "HASH", hash))
+		n.requireHeld(held, "response_not_stored")
+		addVariables(n.t, dir, guideBlock(n.t, "DEFAULTS_VERSION"))
+		// These clients retry throughout the outage, but don't resend a payment that has succeeded.
+		result := n.underLoad("shop", traffic.Options{SendOnce: true}, func(*traffic.Load) {
+			n.shell(dir, guideBlock(n.t, "--replicas 0")+guideBlock(n.t, "--replicas 2"))
+		})
+		if result.Duplicates > 0 || result.Completed != len(result.Keys) {
+			n.t.Error("want every payment to be executed once")
+		}
+		n.requireFlawless("shop", 0, func() {})
+		if res := traffic.Pay(n.t.Context(), singleUse, n.url("shop"), completed[0], 0); n.provider.Charges(completed[0]) != 2 {
+			n.t.Errorf("got %v, want a late retry to run again, as the guide warns", res)
+		}
+	})
+}
+
+// holdKey kills the proxies during a payment, and returns its key once the outcome is unknown.
+func (n *namespace) holdKey() string {
+	n.t.Helper()
+	url, key := n.url("shop"), rand.Text()
+	go traffic.Pay(n.t.Context(), singleUse, url, key, time.Hour)
+	n.await("the payment to be executed", func() bool { return n.provider.Charges(key) > 0 })
+	for _, pod := range n.pods("app=shop") {
+		n.kill(pod)
+	}
+	n.await("the key to be held", func() bool {
+		return traffic.Pay(n.t.Context(), singleUse, url, key, time.Hour).Code == "outcome_unknown"
+	})
+	n.awaitRollout("deployment/shop")
+	return key
+}
+
+// requireHeld checks that a retry of the payment from holdKey is rejected with the given code.
+func (n *namespace) requireHeld(key, code string) {
+	n.t.Helper()
+	if res := traffic.Pay(n.t.Context(), singleUse, n.url("shop"), key, time.Hour); res.Code != code || n.provider.Charges(key) != 1 {
+		n.t.Errorf("got %v after %d executions, want %s after one", res, n.provider.Charges(key), code)
+	}
+}
+
+// TestMonitoring follows the guide to scrape the metrics and to open the status page.
+func TestMonitoring(t *testing.T) {
+	n := newNamespace(t)
+	n.installRedis()
+	dir := n.quickExample()
+	n.shell(dir, guideBlock(t, "create secret generic idemproxy-control"))
+	write(t, dir+"/status-patch.yaml", guideBlock(t, "CONTROL_LISTEN"))
+	write(t, dir+"/kustomization.yaml", "resources: [shop.yaml]\n"+guideBlock(t, "replacements:"))
+	edit(t, dir+"/kustomization.yaml", "replacements:", "  - path: status-patch.yaml\nreplacements:")
+	n.shell(dir, guideBlock(t, "apply --kustomize"))
+
+	n.step("metrics", func(n *namespace) {
+		n.portForward("19090")
+		n.awaitPage("http://127.0.0.1:19090/metrics", "idemproxy_build_info")
+
+		// The cluster has no Prometheus Operator, so the test finds the PodMonitor's targets itself.
+		var monitor monitoring.PodMonitor
+		if err := yaml.UnmarshalStrict([]byte(guideBlock(n.t, "PodMonitor")), &monitor); err != nil {
+			n.t.Fatal(err)
+		}
+		endpoint, pods := monitor.Spec.PodMetricsEndpoints[0], n.pods(meta.FormatLabelSelector(&monitor.Spec.Selector))
+		if len(pods) != 2 {
+			n.t.Errorf("the PodMonitor selects %v, want both pods", pods)
+		}
+		for _, pod := range pods {
+			address := n.kubectl("get", "pod", pod, "--output", `jsonpath={.status.podIP}:{..ports[?(@.name=="`+*endpoint.Port+`")].containerPort}`)
+			n.awaitPage("http://"+address+endpoint.Path, "idemproxy_build_info")
+		}
+	})
+	n.step("status page", func(n *namespace) {
+		n.portForward("19091")
+		n.awaitPage("http://127.0.0.1:19091/", "<title>")
+		for token, want := range map[string]int{n.shell(dir, guideBlock(n.t, "base64decode")): http.StatusOK, "wrong": http.StatusUnauthorized} {
+			req, _ := http.NewRequestWithContext(n.t.Context(), http.MethodGet, "http://127.0.0.1:19091/api/status", nil)
+			req.Header.Set("Authorization", "Bearer "+token)
+			res, err := singleUse.Do(req)
+			if err != nil {
+				n.t.Fatal(err)
+			}
+			res.Body.Close()
+			if res.StatusCode != want {
+				n.t.Errorf("token %q: got %s, want %d", token, res.Status, want)
+			}
+		}
+	})
+}
+
+// portForward runs the guide's command that forwards a port, until the test ends.
+func (n *namespace) portForward(port string) {
+	n.t.Helper()
+	args := strings.Fields(guideBlock(n.t, "port-forward deployment/shop "+port))[1:]
+	cmd := exec.CommandContext(n.t.Context(), "kubectl", append(args, "--namespace", n.name)...)
+	if err := cmd.Start(); err != nil {
+		n.t.Fatal(err)
+	}
+	n.t.Cleanup(func() { _ = cmd.Wait() })
+}
+
+func (n *namespace) awaitPage(url, text string) {
+	n.t.Helper()
+	n.await(text+" at "+url, func() bool { return strings.Contains(traffic.Get(n.t.Context(), singleUse, url).Body, text) })
+}
