@@ -23,11 +23,11 @@ func TestWebhookPresetMethodsChangeNoKeys(t *testing.T) {
 	hook.Methods = []string{"POST"}
 	hook.MethodsFromPreset = true
 	all.Name = "renamed" // otherwise the tables have the same ID, and are not compared
-	if got, _ := NewChecker(nil, []policy.Rule{hook, all}).compare([]table{old}); got != nil {
+	if got := NewChecker(nil, []policy.Rule{hook, all}).compare([]table{old}); got != nil {
 		t.Errorf("got %+v, want no mismatch", got)
 	}
 	hook.MethodsFromPreset = false
-	if got, _ := NewChecker(nil, []policy.Rule{hook, all}).compare([]table{old}); got == nil {
+	if got := NewChecker(nil, []policy.Rule{hook, all}).compare([]table{old}); got == nil {
 		t.Error("got no mismatch, although PUT has moved to another route")
 	}
 }
