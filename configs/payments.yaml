@@ -59,7 +59,7 @@ routes:
     on_unknown_outcome: release
     drop_response_headers: [Set-Cookie]
 
-  # A new route on trial: all requests pass through, and idemproxy_would_total counts what
+  # A new route on trial: all requests pass through, and idemproxy_observed_requests_total counts what
   # enforce mode would have done.
   - name: payouts
     methods: [POST]

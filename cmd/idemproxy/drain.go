@@ -26,7 +26,7 @@ This command requires Linux, and must run as root or as the proxy's user.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return drain(cmd.Context(), listen) },
 	}
-	cmd.Flags().StringVar(&listen, "listen", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
+	cmd.Flags().StringVar(&listen, "instance", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
 	return cmd
 }
 

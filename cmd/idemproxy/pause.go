@@ -81,8 +81,8 @@ func newPause() *cobra.Command {
 		},
 	}
 	cmd.Flags().SetInterspersed(false) // flags after COMMAND belong to COMMAND
-	cmd.Flags().StringVarP(&instance.File, "config", "c", "", "select the instance by its configuration `file`, unless --listen or --control is set")
-	cmd.Flags().StringVar(&instance.listen, "listen", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
+	cmd.Flags().StringVarP(&instance.File, "config", "c", "", "select the instance by its configuration `file`, unless --instance or --control is set")
+	cmd.Flags().StringVar(&instance.listen, "instance", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
 	cmd.Flags().StringVar(&instance.address, "control", "", "`URL` of the control listener, for an instance in another container or on another host")
 	cmd.Flags().StringVar(&instance.tokenFile, "token-file", "", "`file` containing the control API token")
 	cmd.Flags().StringVar(&ready, "ready", "", "upstream `path` to poll for readiness, such as /health")

@@ -125,7 +125,7 @@ groups:
               unless (sum by (namespace, job, instance) (rate(idemproxy_waits_total{reason="store"}[2m])) > 0
                 unless sum by (namespace, job, instance) (rate(idemproxy_rejects_total{reason="store_unavailable"}[2m])) > 0)
               or max by (namespace, job, instance) (idemproxy_store_unavailable) == 1
-              or sum by (namespace, job, instance) (idemproxy_unrecorded) > 0
+              or sum by (namespace, job, instance) (idemproxy_unrecorded_responses) > 0
           )
         for: 1m
         labels: {severity: critical}

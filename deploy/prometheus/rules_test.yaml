@@ -10,7 +10,7 @@ tests:
       - {series: 'idemproxy_build_info{job="p",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_build_info{job="p",instance="replaced"}', values: '1x10 stale'}
       - {series: 'idemproxy_not_ready{job="p",instance="a"}', values: '0x20 1 0x39'}
-      - {series: 'idemproxy_unrecorded{job="p",instance="a",route="pay"}', values: '0x60'}
+      - {series: 'idemproxy_unrecorded_responses{job="p",instance="a",route="pay"}', values: '0x60'}
       - {series: 'idemproxy_requests_total{job="p",instance="a",route="pay",outcome="executed"}', values: '0+600x60'}
       - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="timeout"}', values: '0x60'}
       - {series: 'idemproxy_conflicts_total{job="p",instance="a",route="pay",reason="in_progress"}', values: '0+6x60'}
@@ -54,7 +54,7 @@ tests:
       - {series: 'idemproxy_build_info{job="p",instance="b"}', values: '1x10 stale'}
       - {series: 'idemproxy_build_info{job="q",instance="c"}', values: '1x10 stale'}
       - {series: 'idemproxy_not_ready{job="p",instance="a"}', values: '1x60'}
-      - {series: 'idemproxy_unrecorded{job="p",instance="a",route="pay"}', values: '3x60'}
+      - {series: 'idemproxy_unrecorded_responses{job="p",instance="a",route="pay"}', values: '3x60'}
       - {series: 'idemproxy_requests_total{job="p",instance="a",route="pay",outcome="failed"}', values: '0+60x60'}
       - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="store"}', values: '0+30x60'}
       - {series: 'idemproxy_conflicts_total{job="p",instance="a",route="pay",reason="key_reuse"}', values: '0+30x60'}
@@ -98,7 +98,7 @@ tests:
       - {series: 'idemproxy_not_ready{job="unready",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_build_info{job="unready",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_lost_leases_total{job="lease",instance="a"}', values: '0+1x60'}
-      - {series: 'idemproxy_unrecorded{job="unrecorded",instance="a"}', values: '1x60'}
+      - {series: 'idemproxy_unrecorded_responses{job="unrecorded",instance="a"}', values: '1x60'}
       - {series: 'idemproxy_store_failures_total{job="failures",instance="a",op="renew"}', values: '0+2x60'}
       - {series: 'idemproxy_store_duration_seconds_count{job="failures",instance="a",op="renew"}', values: '0+60x60'}
       - {series: 'idemproxy_store_duration_seconds_bucket{job="slow",instance="a",op="claim",le="0.25"}', values: '0+1x60'}
@@ -189,7 +189,7 @@ tests:
     input_series:
       - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="pay"}', values: '0 0 0 59x56 0x10'}
       - {series: 'idemproxy_unresolved_keys{job="p",instance="b",route="pay"}', values: '0 0 0 59x56 0x10'}
-      - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="lease"}', values: '0x70'}
+      - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="pay",cause="crash"}', values: '0x70'}
     promql_expr_test:
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 1m, exp_samples: []}
       - {expr: 'sum by (alertname) (ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [{labels: '{alertname="IdemproxyUnknownOutcome"}', value: 1}]}

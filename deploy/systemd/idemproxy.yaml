@@ -1,8 +1,9 @@
 # Configuration for idemproxy.service. /usr/share/doc/idemproxy/configs/reference.yaml lists all settings and defaults.
 # Apply changes with `systemctl reload idemproxy` (routes, limits, log level) or `systemctl restart idemproxy` (all).
+server:
+  outage_timeout: 15s # how long a restart of the service may take; requests wait meanwhile
 upstream:
   url: http://127.0.0.1:3000 # your service
-  connect_timeout: 15s # how long a restart of the service may take; requests wait meanwhile
   health_path: /health # should check your service's database; new keys wait while it fails
 store:
   type: file # stored in /var/lib/idemproxy, so keys survive restarts

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"os"
+	"strings"
 	"testing"
 )
 
@@ -24,6 +25,19 @@ func TestChartSchema(t *testing.T) {
 	delete(own, "title")
 	for section := range removedSettings { // the chart ignores an empty one, and has its own error for any other
 		own["properties"].(map[string]any)[section] = map[string]any{"deprecated": true, "type": []string{"object", "null"}}
+	}
+	for path := range renamedSettings { // the chart's own error names the successor
+		sections := []string{"properties.defaults", "properties.routes.items"}
+		if section, name, nested := strings.Cut(path, "."); nested {
+			sections, path = []string{"properties." + section}, name
+		}
+		for _, section := range sections {
+			at := own
+			for key := range strings.SplitSeq(section+".properties", ".") {
+				at = at[key].(map[string]any)
+			}
+			at[path] = map[string]any{"deprecated": true}
+		}
 	}
 	values["properties"].(map[string]any)["config"] = own
 

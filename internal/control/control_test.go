@@ -175,7 +175,7 @@ func TestWithToken(t *testing.T) {
 	c.wantResponse(t, 404, "key_free", "DELETE /api/keys/"+testHash, "", token)
 	c.wantResponse(t, 404, "key_free", "POST /api/keys/resolve", `{"keys": [{"key_hash": "`+testHash+`"}], "not_executed": true}`, token)
 	c.wantResponse(t, 200, "", "DELETE /api/keys?state=unknown", "", token)
-	c.wantResponse(t, 400, "bad_request", "DELETE /api/keys?state=in-progress", "", token)
+	c.wantResponse(t, 400, "bad_request", "DELETE /api/keys?state=in_progress", "", token)
 	c.wantResponse(t, 422, "config_refused", "POST /reload", "", token)
 	resolve := `{"keys": [{"key_hash": "` + testHash + `"}], "not_executed": true`
 	for _, body := range []string{"", "text", resolve + `, "x": 1}`, strings.Repeat(" ", maxBody) + resolve + "}"} {

@@ -115,7 +115,7 @@ func LocalClient(listen string) (*http.Client, error) {
 	case len(all) == 0:
 		return nil, errors.New("no running idemproxy found; run this command in the proxy's container or network namespace")
 	case len(matches) != 1:
-		return nil, fmt.Errorf("select an instance with --listen; running instances: %s", strings.Join(all, ", "))
+		return nil, fmt.Errorf("select an instance with --instance; running instances: %s", strings.Join(all, ", "))
 	}
 	return &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return dialLocal(ctx, matches[0])

@@ -16,7 +16,7 @@ type processStatus struct {
 	Warnings   []health.Warning   `json:"traffic_warnings,omitempty"`
 	Version    string             `json:"version"`
 	Go         string             `json:"go"`
-	Replica    string             `json:"replica,omitempty"`
+	Instance   string             `json:"instance,omitempty"`
 	Started    time.Time          `json:"started"`
 	Uptime     int64              `json:"uptime_seconds"`
 	LogLevel   string             `json:"log_level"`
@@ -58,7 +58,7 @@ func (s *Server) status(*http.Request) (any, error) {
 	}
 	status := processStatus{
 		Ready: ready, Conditions: conditions, Warnings: s.Program.Warnings(),
-		Version: s.Version, Go: runtime.Version(), Replica: s.Instance,
+		Version: s.Version, Go: runtime.Version(), Instance: s.Instance,
 		Started: s.started.UTC().Truncate(time.Millisecond), Uptime: int64(time.Since(s.started).Seconds()),
 		LogLevel: s.LogLevel.String(), ReadOnly: s.token == nil, Upstream: s.Upstream,
 		Store:  storeStatus{s.StoreType, totals.Store, s.StoreGuarantee},

@@ -8,7 +8,7 @@ type KeyState string
 // Possible states of a key.
 const (
 	KeyFree       KeyState = "free"
-	KeyInProgress KeyState = "in-progress"
+	KeyInProgress KeyState = "in_progress"
 	KeyUnknown    KeyState = "unknown" // the outcome was marked as unknown, or the claim's lease has expired
 	KeyCompleted  KeyState = "completed"
 	// KeyUnreadable is the state of a record that cannot be decoded, for example because its

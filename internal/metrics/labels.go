@@ -28,13 +28,13 @@ const (
 	CauseBody = "body"
 	// CauseStore means that the upstream responded but the response was never recorded.
 	CauseStore = "store"
-	// CauseLease means that a claim's lease expired before the claim was completed.
-	CauseLease = "lease"
+	// CauseCrash means that a claim's lease expired before the claim was completed.
+	CauseCrash = "crash"
 )
 
 // Causes returns all causes of unknown outcomes.
 func Causes() []string {
-	return []string{CauseTimeout, CauseReset, CauseConnection, CauseGateway, CauseBody, CauseStore, CauseLease}
+	return []string{CauseTimeout, CauseReset, CauseConnection, CauseGateway, CauseBody, CauseStore, CauseCrash}
 }
 
 // Values of the "result" label of idemproxy_replay_auths_total.
@@ -46,7 +46,7 @@ const (
 
 // ReasonReplayDenied is the rejection reason used when the replay_auth service denies a replay and
 // the service's response is sent to the client.
-const ReasonReplayDenied = "replay_refused"
+const ReasonReplayDenied = "denied"
 
 // Values of the "reason" label of idemproxy_waiting and idemproxy_waits_total.
 const (
@@ -73,7 +73,7 @@ const (
 	// WaitRejected means that the wait ended in a rejection. The rejection is also counted
 	// separately, by reason.
 	WaitRejected = "rejected"
-	// WaitTimedOut means that wait_timeout elapsed.
+	// WaitTimedOut means that in_flight_wait elapsed.
 	WaitTimedOut = "timed_out"
 	// WaitClientGone means that the client disconnected.
 	WaitClientGone = "client_gone"
@@ -99,8 +99,8 @@ const (
 
 // Values of the "result" label of idemproxy_config_reloads_total.
 const (
-	// ReloadOK means that the new configuration is active.
-	ReloadOK = "ok"
+	// ReloadSuccess means that the new configuration is active.
+	ReloadSuccess = "success"
 	// ReloadRejected means that the new configuration is invalid and the previous one remains
 	// active.
 	ReloadRejected = "rejected"
@@ -151,7 +151,7 @@ func Reasons() (conflicts, rejects []string) {
 	return conflicts, rejects
 }
 
-// observedOutcomes returns the "outcome" label values of idemproxy_would_total. A request that
+// observedOutcomes returns the "outcome" label values of idemproxy_observed_requests_total. A request that
 // would have been rejected is labeled with its rejection reason.
 func observedOutcomes() []string {
 	conflicts, rejects := Reasons()

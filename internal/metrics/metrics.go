@@ -20,7 +20,7 @@ type Metrics struct {
 	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
 	RecordSizes                                          prometheus.Observer
-	Reloads                                              Counters // by ReloadOK, ReloadRejected, or ReloadUnchanged
+	Reloads                                              Counters // by ReloadSuccess, ReloadRejected, or ReloadUnchanged
 
 	registry                                *prometheus.Registry
 	notReady, storeDown, unacknowledgedLoss prometheus.Gauge
@@ -67,7 +67,7 @@ func New(version string) *Metrics {
 			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive."),
 		FileReloadFailures: f.counter("file_reload_failures_total",
 			"Failed reloads of certificate, key, token, and error page files. A file that stays invalid is counted once a minute while it is in use."),
-		RecordSizes: f.histogram("records_bytes",
+		RecordSizes: f.histogram("record_size_bytes",
 			"Size in bytes of records written to the store, before compression.",
 			prometheus.ExponentialBuckets(256, 4, 9)).WithLabelValues(), // 256 B to 16 MiB
 		EvictedKeys: f.counter("store_evicted_keys_total",
@@ -79,7 +79,7 @@ func New(version string) *Metrics {
 			"Attempts to fetch the JWKS used to verify client tokens. After a failure, the cached keys remain in use.", "result", "success", "failure"),
 		Reloads: f.counters("config_reloads_total",
 			"Configuration reloads by result. After a rejected reload, the previous configuration remains active.",
-			"result", ReloadOK, ReloadRejected, ReloadUnchanged),
+			"result", ReloadSuccess, ReloadRejected, ReloadUnchanged),
 		reloadRejected: f.gauge("config_last_reload_rejected", "Whether the latest configuration reload was rejected (1) or not (0)."),
 		actions: f.counters("operator_actions_total",
 			"Keys resolved or purged by operators. Each instance reads these from the shared audit log, so do not sum across instances.",

@@ -86,10 +86,10 @@ func TestEvents(t *testing.T) {
 				r.Observed("key-4711")
 			},
 			map[string]float64{
-				"idemproxy_would_total{outcome=replayed,route=payments}":        1,
-				"idemproxy_would_total{outcome=upstream_failed,route=payments}": 1,
-				"idemproxy_would_total{outcome=key_reuse,route=payments}":       1,
-				"idemproxy_would_total{outcome=other,route=payments}":           1,
+				"idemproxy_observed_requests_total{outcome=replayed,route=payments}":        1,
+				"idemproxy_observed_requests_total{outcome=upstream_failed,route=payments}": 1,
+				"idemproxy_observed_requests_total{outcome=key_reuse,route=payments}":       1,
+				"idemproxy_observed_requests_total{outcome=other,route=payments}":           1,
 			},
 		},
 		"lease lost, client gone": {
@@ -99,9 +99,9 @@ func TestEvents(t *testing.T) {
 				r.Unrecorded.Add(1)
 			},
 			map[string]float64{
-				"idemproxy_lost_leases_total{route=payments}":  1,
-				"idemproxy_clients_gone_total{route=payments}": 1,
-				"idemproxy_unrecorded{route=payments}":         1,
+				"idemproxy_lost_leases_total{route=payments}":    1,
+				"idemproxy_clients_gone_total{route=payments}":   1,
+				"idemproxy_unrecorded_responses{route=payments}": 1,
 			},
 		},
 		"replay auth and JWKS fetches": {
@@ -153,16 +153,16 @@ func TestEvents(t *testing.T) {
 				m.MaxBuffered.Set(9)
 				m.RecordSizes.Observe(300)
 			},
-			map[string]float64{"idemproxy_buffered_bytes{}": 7, "idemproxy_max_buffered_bytes{}": 9, "idemproxy_records_bytes{}": 1},
+			map[string]float64{"idemproxy_buffered_bytes{}": 7, "idemproxy_max_buffered_bytes{}": 9, "idemproxy_record_size_bytes{}": 1},
 		},
 		"reloads": {
 			func(m *metrics.Metrics, _ *metrics.Route) {
-				m.Reloads.Inc(metrics.ReloadOK)
+				m.Reloads.Inc(metrics.ReloadSuccess)
 				m.Reloads.Inc(metrics.ReloadRejected)
 				m.Reloads.Inc(metrics.ReloadRejected)
 			},
 			map[string]float64{
-				"idemproxy_config_reloads_total{result=ok}":       1,
+				"idemproxy_config_reloads_total{result=success}":  1,
 				"idemproxy_config_reloads_total{result=rejected}": 2,
 			},
 		},

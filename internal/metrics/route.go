@@ -88,7 +88,7 @@ func newRoute(f factory) *Route {
 		PassedThrough: requests.WithLabelValues(outcomePassedThrough),
 
 		InFlight: f.gauge("in_flight", "Requests currently being served."),
-		Unrecorded: f.gauge("unrecorded",
+		Unrecorded: f.gauge("unrecorded_responses",
 			"Responses and other results held in memory until this instance can write them to the store."),
 		upstream: f.histogram("upstream_duration_seconds",
 			"Upstream latency in seconds, from forwarding a guarded request to the end of its response.",
@@ -101,7 +101,7 @@ func newRoute(f factory) *Route {
 		rejects: f.counters("rejects_total", "Requests rejected for any reason other than a key conflict.", "reason", rejects...),
 		UnknownOutcomes: f.counters("unknown_outcomes_total",
 			"Requests that may have been executed but have no recorded response. "+
-				"A request lost in an instance crash is counted, with cause=lease, only when a retry takes over its claim. "+
+				"A request lost in an instance crash is counted, with cause=crash, only when a retry takes over its claim. "+
 				"If on_unknown_outcome is set to hold, retries are rejected instead, and counted in conflicts_total{reason=outcome_unknown}.", "cause", Causes()...),
 		forwardsUnknown: f.gauge("forwards_unknown_retries",
 			"Whether on_unknown_outcome is resend or release, so that the route forwards the retry of an unknown outcome (1), or not (0)."),
@@ -133,7 +133,7 @@ func newRoute(f factory) *Route {
 		MissingOperationIDs: f.counter("missing_operation_ids_total",
 			"Successful responses without the operation ID on a route with on_unknown_outcome set to resend. Each suspends resending for ten minutes."),
 		would: sync.OnceValue(func() Counters {
-			return f.counters("would_total",
+			return f.counters("observed_requests_total",
 				"Requests passed through in observe mode, by the outcome they would have had in enforce mode.", "outcome", observedOutcomes()...)
 		}),
 	}
@@ -188,7 +188,7 @@ func (r *Route) Failed(reason string, overhead time.Duration) {
 // ForwardsUnknownRetries records whether the route's policy is to forward the retry of an unknown outcome.
 func (r *Route) ForwardsUnknownRetries(forwards bool) { setFlag(r.forwardsUnknown, forwards) }
 
-// EnableObserveMode creates the idemproxy_would_total series for a rule in observe mode.
+// EnableObserveMode creates the idemproxy_observed_requests_total series for a rule in observe mode.
 func (r *Route) EnableObserveMode() { r.would() }
 
 // Observed counts a request in observe mode, labeled with the outcome or rejection reason that the

@@ -90,7 +90,7 @@ func (c Counts) with(family, labelValue string, metric *dto.Metric) Counts {
 		count(&c.Rejects)
 	case "idemproxy_unknown_outcomes_total":
 		count(&c.UnknownOutcomes)
-	case "idemproxy_would_total":
+	case "idemproxy_observed_requests_total":
 		count(&c.Would)
 	case "idemproxy_overhead_seconds":
 		c.Overhead = c.Overhead.plus(metric.GetHistogram())

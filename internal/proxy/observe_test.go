@@ -52,7 +52,7 @@ func TestObserveModeComparesBodies(t *testing.T) {
 	f.active.background.Wait(t.Context())
 	f.postOverHTTP2("/pay", "k", "two")
 	f.finish()
-	if got := f.metrics("would_total"); got != `would_total{outcome="executed",route="/pay"} 1; would_total{outcome="key_reuse",route="/pay"} 1` {
+	if got := f.metrics("observed_requests_total"); got != `observed_requests_total{outcome="executed",route="/pay"} 1; observed_requests_total{outcome="key_reuse",route="/pay"} 1` {
 		t.Errorf("got metrics %s, want 1 executed and 1 key_reuse", got)
 	}
 }
@@ -71,7 +71,7 @@ func TestObserveModeRetriesFailedWrite(t *testing.T) {
 	f := newTestProxy(t, o)
 	f.send(post("/pay", "k"))
 	f.finish()
-	if got := f.metrics("would_total"); records.Load() != 2 || got != `would_total{outcome="executed",route="/pay"} 1` {
+	if got := f.metrics("observed_requests_total"); records.Load() != 2 || got != `observed_requests_total{outcome="executed",route="/pay"} 1` {
 		t.Errorf("got %d writes and metrics %s, want 2 writes and 1 executed", records.Load(), got)
 	}
 }
@@ -87,7 +87,7 @@ func TestObserveModeUnidentifiedClients(t *testing.T) {
 		f.send("POST /pay HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	}
 	f.finish()
-	if got := f.metrics("would_total"); got != `would_total{outcome="passed_through",route="/pay"} 2` {
+	if got := f.metrics("observed_requests_total"); got != `observed_requests_total{outcome="passed_through",route="/pay"} 2` {
 		t.Errorf("got metrics %s, want 2 passed through", got)
 	}
 }

@@ -24,7 +24,7 @@ func (unreadableStore) Get(context.Context, driver.ID) (driver.Entry, error) {
 func TestOutageOfBothUpstreamAndStore(t *testing.T) {
 	t.Parallel()
 	o := options(serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }), ruleFor("/pay", func(*policy.Rule) {}))
-	o.Upstream.ConnectTimeout, o.Upstream.HealthPath, o.Store = 300*time.Millisecond, "/up", unreadableStore{o.Store}
+	o.Server.OutageTimeout, o.Upstream.HealthPath, o.Store = 300*time.Millisecond, "/up", unreadableStore{o.Store}
 	f := newTestProxy(t, o)
 	for key := 0; f.logs.FilterMessage("upstream is down").Len() == 0; key++ {
 		f.send(post("/pay", strconv.Itoa(key)))

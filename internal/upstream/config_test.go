@@ -15,7 +15,6 @@ func TestConfig(t *testing.T) {
 		change         func(*Config)
 		path, fragment string
 	}{
-		{func(c *Config) { c.ConnectTimeout = 0 }, "connect_timeout", "a positive duration"},
 		{func(c *Config) { c.ResponseTimeout = -time.Second }, "response_timeout", "a positive duration"},
 		{func(c *Config) { c.MaxConnectionAge = 10 }, "max_connection_age", "at least 1s"},
 		{func(c *Config) { c.MaxIdleConns = 0 }, "max_idle_conns", "at least 1"},

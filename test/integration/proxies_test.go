@@ -111,7 +111,7 @@ func TestDocumentedNginxLocation(t *testing.T) {
 	t.Parallel()
 	o := documentedNginx(t)
 	up, from := harness.NewUpstream(t, harness.Created), testenv.FreeAddr()
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 30s", Routes: harness.PaymentsRoute})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, OutageTimeout: "30s", Routes: harness.PaymentsRoute})
 	o.start(t, from, p.Addr)
 	p.Addr = from
 	checkPayments(t, p, up)
@@ -127,7 +127,7 @@ func TestThirdPartyProxies(t *testing.T) {
 			t.Parallel()
 			port, from := testenv.FreePort(), testenv.FreeAddr()
 			up := harness.NewUpstreamOnPort(t, port, harness.Created)
-			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 30s", Routes: harness.PaymentsRoute})
+			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, OutageTimeout: "30s", Routes: harness.PaymentsRoute})
 			o.start(t, from, p.Addr)
 			p.Addr = from
 			checkPayments(t, p, up)
@@ -145,7 +145,7 @@ func TestThirdPartyProxies(t *testing.T) {
 			}
 			up := harness.ServeUpstream(t, l, &protocols, harness.Created)
 			stop := o.start(t, from, l.Addr().String())
-			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: scheme + from, Upstream: "connect_timeout: 30s", Routes: harness.PaymentsRoute})
+			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: scheme + from, OutageTimeout: "30s", Routes: harness.PaymentsRoute})
 			checkPayments(t, p, up)
 			checkStreams(t, p, up, o)
 			checkRestart(t, p, stop, func() *harness.Upstream {

@@ -3,11 +3,11 @@
 # Before you change the store or the key settings, read docs/operations/changing-keys.md.
 
 server:
+  outage_timeout: 15s      # how long a restart of the service may take; requests wait meanwhile
   # Time for in-flight requests to complete and be recorded. Must exceed response_timeout.
   shutdown_grace: 35s
 
 upstream:
-  connect_timeout: 15s     # how long a restart of the service may take; requests wait meanwhile
   health_path: /health     # should check the database; new keys wait while it fails
   response_timeout: 30s
 

@@ -17,7 +17,7 @@ routes:
       jwt: {claim: sub, secret_file: /run/secrets/hmac, issuer: https://id.example.com}
     fingerprint: {body: json, ignore: [/timestamp, "*.x"], cookies: [PHPSESSID]}
     in_flight: wait
-    wait_timeout: 3s
+    in_flight_wait: 3s
     max_live_keys_per_scope: 1000
     expose_expiry: true
     replay_auth: {url: "http://auth:9000/check"}

@@ -27,7 +27,7 @@ const (
 )
 
 var (
-	keyColumns      = []string{"key_hash", "since", "state", "cause", "route", "replica", "method", "path", "request_id", "reference", "reference_inexact"}
+	keyColumns      = []string{"key_hash", "since", "state", "cause", "route", "instance", "method", "path", "request_id", "reference", "reference_inexact"}
 	operatorColumns = []string{"outcome", "response_status", "response_headers", "response_body"} // empty in an export
 	requiredColumns = []string{"key_hash", "since", "state", "cause", "outcome"}
 )

@@ -17,9 +17,9 @@ type KeyDetails struct {
 	ID       driver.ID      `json:"key_hash"`
 	State    dedup.KeyState `json:"state"`
 	Route    string         `json:"route,omitempty"`
-	Instance string         `json:"replica,omitempty"` // instance that claimed the key; empty once it is completed
-	Since    time.Time      `json:"since,omitzero"`    // claim or completion time, according to that instance's clock
-	Cause    string         `json:"cause,omitempty"`   // why the outcome is unknown or the response was not stored
+	Instance string         `json:"instance,omitempty"` // instance that claimed the key; empty once it is completed
+	Since    time.Time      `json:"since,omitzero"`     // claim or completion time, according to that instance's clock
+	Cause    string         `json:"cause,omitempty"`    // why the outcome is unknown or the response was not stored
 
 	// These fields identify the request of a claim, an unknown outcome, or a 5xx response; see policy.RequestInfo.
 	Method              string `json:"method,omitempty"`

@@ -126,7 +126,7 @@ function showTotals(groups) {
 // outcomes.
 function show() {
   const unknown = groupsOf("unknown");
-  const running = groupsOf("in-progress");
+  const running = groupsOf("in_progress");
   const [route, cause, age] = ["filter-route", "filter-cause", "filter-age"].map((id) => byId(id).value);
   options(byId("filter-route"), unknown.map((group) => group.route));
   options(byId("filter-cause"), unknown.map((group) => group.cause));

@@ -3,8 +3,8 @@
 import { byId, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
 import { confirmExecuted, confirmRelease, record } from "./resolve.js";
 
-const labels = { free: "no entry", "in-progress": "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
-const tones = { free: "neutral", "in-progress": "busy", unknown: "bad", completed: "good", unreadable: "bad" };
+const labels = { free: "no entry", in_progress: "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
+const tones = { free: "neutral", in_progress: "busy", unknown: "bad", completed: "good", unreadable: "bad" };
 
 let proxy; // {call, now, readOnly, refresh}
 let routes = []; // from GET /api/status
@@ -13,13 +13,13 @@ let routes = []; // from GET /api/status
 function describe(k) {
   const p = element("p", "", "description");
   const when = k.since ? relativeTime(k.since, proxy.now()) : undefined;
-  const by = k.replica ? " by " + k.replica : "";
+  const by = k.instance ? " by " + k.instance : "";
   const left = k.ttl_left_seconds ? " for another " + formatDuration(k.ttl_left_seconds) : "";
   switch (k.state) {
     case "free":
       p.append("The store has no entry for this key_hash.");
       break;
-    case "in-progress":
+    case in_progress:
       p.append("Being executed" + by);
       if (when) p.append(", claimed ", when);
       p.append(". Its lease is renewed while the request runs and has " + formatDuration(k.lease_left_seconds || 0) + " left.");
@@ -88,7 +88,7 @@ function showFound(k, note) {
   const parts = [line, describe(k), requestDetails(k), element("p", k.key_hash, "hash")];
   if (k.key_source) line.append(element("span", "from " + k.key_source, "note"));
   if (note) parts.unshift(element("p", note, "done"));
-  const held = k.state === "unknown" || k.state === "in-progress";
+  const held = k.state === "unknown" || k.state === "in_progress";
   if (held && proxy.readOnly()) parts.push(element("p", "Set control.token_file to resolve this key here.", "note"));
   if (held && !proxy.readOnly()) {
     const release = element("button", k.state === "unknown" ? "Not executed: release the key…" : "Release the key…", "danger");

@@ -147,7 +147,7 @@ function showUnknown() {
 }
 
 function show(all) {
-  setText(byId("build"), [status.replica, status.version, "up " + formatDuration(status.uptime_seconds), "log level " + status.log_level].filter(Boolean).join(" · "));
+  setText(byId("build"), [status.instance, status.version, "up " + formatDuration(status.uptime_seconds), "log level " + status.log_level].filter(Boolean).join(" · "));
   showStat("rate", "Requests", all.measured ? rate(all.rate) : "–", "per second");
   showStat("flight", "In flight", count(all.inFlight), all.inFlight === 1 ? "request" : "requests");
   const errors = all.replayedErrors > 0 ? ", " + count(all.replayedErrors) + " with a 5xx error" : "";

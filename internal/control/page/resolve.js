@@ -31,7 +31,7 @@ function ask(keys, onDone, { title, text, button, resolution, summarize, submit 
 export function confirmRelease(keys, onDone) {
   const one = keys.length === 1;
   const what = one ? "this key" : count(keys.length) + " keys";
-  const inFlight = keys[0].state === "in-progress";
+  const inFlight = keys[0].state === "in_progress";
   ask(keys, onDone, {
     title: "Release " + what + "?",
     text: inFlight

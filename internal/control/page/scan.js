@@ -46,7 +46,7 @@ async function run(call) {
   const edits = searchEdits;
   partial = found;
   let stateBegan;
-  for (const state of ["unknown", "in-progress"]) {
+  for (const state of ["unknown", "in_progress"]) {
     stateBegan = performance.now();
     let after = "";
     let sparsePages = 0;

@@ -80,7 +80,7 @@ var settingEffects = map[string]effect{
 	"replay_auth.timeout":      {"1s", sameKeys, sameReport},
 	"in_flight":                {"wait", sameKeys, sameReport},
 	"in_flight_status":         {"429", sameKeys, sameReport},
-	"wait_timeout":             {"1s", sameKeys, sameReport},
+	"in_flight_wait":           {"1s", sameKeys, sameReport},
 	"reference":                {"{query: account}", sameKeys, changesReport},
 	"redact_path":              {"true", sameKeys, sameReport},
 	"on_unknown_outcome":       {"release", sameKeys, changesReport},

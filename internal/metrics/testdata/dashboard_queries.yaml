@@ -30,7 +30,7 @@ groups:
   - record: panel_12_2
     expr: "sum by (route, reason) (rate(idemproxy_bypasses_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_13_0
-    expr: "sum by (route, outcome) (rate(idemproxy_would_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
+    expr: "sum by (route, outcome) (rate(idemproxy_observed_requests_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_14_0
     expr: "sum by (route) (rate(idemproxy_clients_gone_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_51_0
@@ -42,7 +42,7 @@ groups:
   - record: panel_17_0
     expr: "sum by (route) (increase(idemproxy_lost_leases_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_17_1
-    expr: "sum by (route) (idemproxy_unrecorded{namespace=~\".*\",job=~\".*\",route=~\".*\"})"
+    expr: "sum by (route) (idemproxy_unrecorded_responses{namespace=~\".*\",job=~\".*\",route=~\".*\"})"
   - record: panel_18_0
     expr: "sum by (action) (max by (namespace, job, action) (increase(idemproxy_operator_actions_total{namespace=~\".*\",job=~\".*\"}[5m])))"
   - record: panel_42_0
@@ -98,9 +98,9 @@ groups:
   - record: panel_25_6
     expr: "max(idemproxy_store_data_loss_unacknowledged{namespace=~\".*\",job=~\".*\"})"
   - record: panel_26_0
-    expr: "sum by (le) (rate(idemproxy_records_bytes_bucket{namespace=~\".*\",job=~\".*\"}[5m]))"
+    expr: "sum by (le) (rate(idemproxy_record_size_bytes_bucket{namespace=~\".*\",job=~\".*\"}[5m]))"
   - record: panel_27_0
-    expr: "sum(rate(idemproxy_records_bytes_sum{namespace=~\".*\",job=~\".*\"}[5m]))"
+    expr: "sum(rate(idemproxy_record_size_bytes_sum{namespace=~\".*\",job=~\".*\"}[5m]))"
   - record: panel_29_0
     expr: "sum by (route) (idemproxy_in_flight{namespace=~\".*\",job=~\".*\",route=~\".*\"})"
   - record: panel_30_0

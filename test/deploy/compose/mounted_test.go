@@ -93,10 +93,10 @@ func TestProxyConfigIsValid(t *testing.T) {
 func TestTimeoutsAreConsistent(t *testing.T) {
 	var config struct {
 		Server struct {
+			OutageTimeout string `json:"outage_timeout"`
 			ShutdownGrace string `json:"shutdown_grace"`
 		} `json:"server"`
 		Upstream struct {
-			ConnectTimeout  string `json:"connect_timeout"`
 			ResponseTimeout string `json:"response_timeout"`
 			HealthPath      string `json:"health_path"`
 		} `json:"upstream"`
@@ -132,9 +132,9 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 	if drain <= noticed {
 		t.Errorf("drain_delay is %v, but HAProxy may need %v to notice", drain, noticed)
 	}
-	// A guarded request can take body_timeout (30s by default), a pause, connect_timeout during an
+	// A guarded request can take body_timeout (30s by default), a pause, outage_timeout during an
 	// outage, and response_timeout.
-	outage := duration(t, config.Upstream.ConnectTimeout)
+	outage := duration(t, config.Server.OutageTimeout)
 	pause := duration(t, regexp.MustCompile(`PAUSE_LIMIT:-(\w+)`).FindStringSubmatch(read(t, dockerDir+"redeploy.sh"))[1])
 	if timeout, longest := entry("timeout server"), 30*time.Second+pause+outage+response; timeout < longest {
 		t.Errorf("HAProxy's timeout server is %v, but a request may take %v", timeout, longest)

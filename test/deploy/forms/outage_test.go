@@ -11,7 +11,8 @@ import (
 )
 
 const paymentsConfig = `
-upstream: {health_path: /, connect_timeout: 5m}
+server: {outage_timeout: 5m}
+upstream: {health_path: /}
 store: {type: memory}
 routes:
   - {name: payments, path: /wp-admin/admin-post.php}

@@ -33,7 +33,7 @@ func startWithShim(t *testing.T, scheme, routes string, h harness.Handler) (*har
 	listen(t, shim)
 	return up, harness.StartWithControl(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: scheme + "://" + shim.Addr(), Routes: routes,
-		Upstream: "connect_timeout: 4m, max_connection_age: 10m, health_path: /health",
+		OutageTimeout: "4m", Upstream: "max_connection_age: 10m, health_path: /health",
 	}), shim
 }
 
@@ -201,7 +201,7 @@ func TestResendKeepsClaimDuringRefusal(t *testing.T) {
 
 	resend := p.SendAsync(lost.Request)
 	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="renew"}`, 1)
-	wantKeys(t, p, "state=in-progress", 1)
+	wantKeys(t, p, "state=in_progress", 1)
 	listen(t, shim)
 	first := resend.Wait(t).WantFresh(t, 201)
 	if got := up.Last(t).Header.Get(operationHeader); got != operation {

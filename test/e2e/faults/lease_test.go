@@ -74,7 +74,7 @@ func TestKilledOwnerLeavesUnknownOutcome(t *testing.T) {
 		up.WantKeyExecutions(t, hold.Key, 1)
 		up.WantKeyExecutions(t, release.Key, 2)
 		a.AwaitMetricAtLeast(t, `conflicts_total{reason="outcome_unknown",route="hold"}`, 1)
-		a.AwaitMetrics(t, map[string]float64{`unknown_outcomes_total{cause="lease",route="release"}`: 1})
+		a.AwaitMetrics(t, map[string]float64{`unknown_outcomes_total{cause="crash",route="release"}`: 1})
 	})
 }
 
@@ -109,7 +109,7 @@ func TestSuspendedOwnerIsTakenOver(t *testing.T) {
 		owner.AwaitLog(t, `"outcome":"executed"`, `"lease_lost":true`)
 		successor.AwaitMetrics(t, map[string]float64{
 			`lost_leases_total{route="release"}`:                    0,
-			`unknown_outcomes_total{cause="lease",route="release"}`: 1,
+			`unknown_outcomes_total{cause="crash",route="release"}`: 1,
 		})
 	})
 }

@@ -12,7 +12,7 @@ func TestForwardingLoopFails(t *testing.T) {
 	t.Parallel()
 	p := harness.NewProxy(t)
 	harness.WriteFile(t, p.ConfigFile, harness.Config{
-		Store: harness.MemoryStore(), UpstreamURL: "http://[::ffff:" + strings.Replace(p.Addr, ":", "]:", 1), Upstream: "connect_timeout: 10m", Routes: harness.PaymentsRoute,
+		Store: harness.MemoryStore(), UpstreamURL: "http://[::ffff:" + strings.Replace(p.Addr, ":", "]:", 1), OutageTimeout: "10m", Routes: harness.PaymentsRoute,
 	}.YAML(p.Addr, p.AdminAddr))
 	p.Launch("serve", "-c", p.ConfigFile)
 	p.Send(t, harness.Request{Method: "GET", Target: "/"}).WantRejected(t, 502, "upstream_unreachable")

@@ -40,7 +40,7 @@ func TestReplaysContinueWhileWritesAreSlow(t *testing.T) {
 		})
 		up := harness.NewUpstream(t, harness.Created)
 		p := harness.Start(t, harness.Config{
-			Store: s.Via(shim.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Upstream: harness.ImpatientUpstream,
+			Store: s.Via(shim.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, OutageTimeout: harness.Impatient,
 			Routes: harness.PaymentsRoute + "\n  - {name: pass, path: /pass, on_store_failure: pass-through}",
 		})
 		recorded := map[*harness.Response]harness.Request{}

@@ -20,7 +20,7 @@ func startPatient(t *testing.T, c harness.Config) (*harness.Upstream, *harness.P
 	up, s := harness.NewUpstream(t, harness.Created), harness.RedisStore(t)
 	shim := testenv.StartShim(t, s.Addr)
 	c.Store, c.UpstreamURL = s.Via(shim.Addr(), harness.StoreTimeout), up.URL
-	c.Upstream, c.Routes = cmp.Or(c.Upstream, "connect_timeout: 5m"), cmp.Or(c.Routes, harness.PaymentsRoute)
+	c.OutageTimeout, c.Routes = cmp.Or(c.OutageTimeout, "5m"), cmp.Or(c.Routes, harness.PaymentsRoute)
 	return up, harness.Start(t, c), shim
 }
 
@@ -88,7 +88,7 @@ func TestRequestsThatDoNotWaitForStore(t *testing.T) {
 // If the store is the service's database, health_path fails too. That must not make the keys wait either.
 func TestLongStoreOutageFailsFast(t *testing.T) {
 	t.Parallel()
-	up, p, shim := startPatient(t, harness.Config{Upstream: "connect_timeout: 2s, health_path: /health", Routes: "  - {name: payments, path: /}"})
+	up, p, shim := startPatient(t, harness.Config{OutageTimeout: "2s", Upstream: "health_path: /health", Routes: "  - {name: payments, path: /}"})
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
 	p.AwaitHealthPath(t)
 	up.SetProbeHandler(harness.Text(500, ""))
@@ -107,7 +107,7 @@ func TestLongStoreOutageFailsFast(t *testing.T) {
 // The service shares the store's database, and reconnects to it later than the proxy.
 func TestKeysThatWaitedForStoreWaitForService(t *testing.T) {
 	t.Parallel()
-	up, p, shim := startPatient(t, harness.Config{Upstream: "connect_timeout: 5m, health_path: /health"})
+	up, p, shim := startPatient(t, harness.Config{OutageTimeout: "5m", Upstream: "health_path: /health"})
 	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
 	p.AwaitHealthPath(t)
 	var connected atomic.Bool

@@ -29,7 +29,7 @@ func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 		for _, d := range running {
 			originals = append(originals, d.Wait(t).WantFresh(t, 201))
 		}
-		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 10, `unrecorded{route="release"}`: 10})
+		p.AwaitMetrics(t, map[string]float64{`unrecorded_responses{route="hold"}`: 10, `unrecorded_responses{route="release"}`: 10})
 		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10) // unrecorded responses count toward limits.max_buffered_bytes
 		p.AwaitLog(t, "store is not acknowledging responses")
 		harness.Eventually(t, "the leases have expired", func() bool { return time.Since(killed) > 2*harness.ShortLease })
@@ -41,7 +41,7 @@ func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 			other.SendUntilFinal(t, req).WantReplayOf(t, originals[i]) // each instance reconnects at its own pace
 			up.WantKeyExecutions(t, req.Key, 1)
 		}
-		p.AwaitMetrics(t, map[string]float64{`unrecorded{route="hold"}`: 0, `unrecorded{route="release"}`: 0, "buffered_bytes": 0})
+		p.AwaitMetrics(t, map[string]float64{`unrecorded_responses{route="hold"}`: 0, `unrecorded_responses{route="release"}`: 0, "buffered_bytes": 0})
 	})
 }
 

@@ -206,7 +206,7 @@ func TestHTTP2StreamFailureDoesNotResendRequest(t *testing.T) {
 func TestUnprocessedHTTP2StreamIsResent(t *testing.T) {
 	t.Parallel()
 	up := harness.NewFrameUpstream(t, harness.FrameCreated)
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 5s", Routes: `  - {name: hold, path: /hold}`})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, OutageTimeout: "5s", Routes: `  - {name: hold, path: /hold}`})
 	for _, handler := range []harness.FrameHandler{harness.ResetStream(http2.ErrCodeRefusedStream), harness.GoAway(2, http2.ErrCodeNo)} {
 		for _, body := range []string{"", `{"amount":100}`} {
 			for _, target := range []string{"/hold", "/free"} {
@@ -245,7 +245,7 @@ func TestUnsentRequestReleasesKey(t *testing.T) {
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				p := harness.Start(t, harness.Config{Store: s, UpstreamURL: url, Upstream: "connect_timeout: 2s", Routes: harness.PaymentsRoute})
+				p := harness.Start(t, harness.Config{Store: s, UpstreamURL: url, OutageTimeout: "2s", Routes: harness.PaymentsRoute})
 				for _, body := range []string{"", "x"} {
 					req := harness.Request{Key: harness.NewKey(), Body: body}
 					p.Send(t, req).WantRejected(t, 502, "upstream_unreachable")

@@ -20,6 +20,7 @@ type Config struct {
 	Server, Admin, Control, Upstream, Limits, Log, Tracing string
 	Defaults                                               string
 
+	OutageTimeout string   // server.outage_timeout; empty for the default
 	SkipReadyWait bool     // wait only for /healthz, not for /readyz
 	Env           []string // additional environment variables
 	Binary        string   // defaults to Suite.Binary
@@ -35,6 +36,9 @@ func (s Config) YAML(addr, admin string) string {
 	}
 	if !strings.Contains(s.Server, "shutdown_grace") {
 		s.Server = strings.TrimPrefix(s.Server+", shutdown_grace: 5s", ", ")
+	}
+	if s.OutageTimeout != "" {
+		s.Server += ", outage_timeout: " + s.OutageTimeout
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "server: {listen: %q%s}\n", addr, more(s.Server))
@@ -111,8 +115,8 @@ const (
 // take a second on a busy machine.
 const StoreTimeout = 5 * time.Second
 
-// ImpatientUpstream is the upstream section for tests in which a request must give up when [StoreTimeout] has passed.
-const ImpatientUpstream = "connect_timeout: 2s"
+// Impatient is the OutageTimeout for tests in which a request must give up when [StoreTimeout] has passed.
+const Impatient = "2s"
 
 // PaymentsRoute guards /pay with the default settings.
 const PaymentsRoute = `  - {name: payments, path: /pay}`
@@ -121,10 +125,10 @@ const PaymentsRoute = `  - {name: payments, path: /pay}`
 const UploadsRoute = "\n  - {name: uploads, path: /guarded-upload, max_request_body: 1KiB}"
 
 // ResumableRoute is like [WaitingRoute], but records responses of up to 64 MiB.
-const ResumableRoute = `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB}`
+const ResumableRoute = `  - {name: payments, path: /pay, in_flight: wait, in_flight_wait: 60s, max_response_body: 64MiB}`
 
 // APIKey is a credential that every Proxy treats as a secret.
 const APIKey = "sk_test_0123456789abcdef"
 
 // WaitingRoute is like [PaymentsRoute], but concurrent retries wait instead of being rejected.
-const WaitingRoute = `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s}`
+const WaitingRoute = `  - {name: payments, path: /pay, in_flight: wait, in_flight_wait: 60s}`

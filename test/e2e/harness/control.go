@@ -73,7 +73,7 @@ type KeyInfo struct {
 	Hash   string `json:"key_hash"`
 	State  string `json:"state"`
 	Route  string `json:"route"`
-	Owner  string `json:"replica"`
+	Owner  string `json:"instance"`
 	Status int    `json:"status"`
 }
 

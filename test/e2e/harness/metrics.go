@@ -92,7 +92,7 @@ func (p *Proxy) AwaitInFlight(t *testing.T, n float64) {
 // with the given outcome.
 func (p *Proxy) AwaitObserved(t *testing.T, outcome string, n float64) {
 	t.Helper()
-	p.AwaitMetrics(t, map[string]float64{`would_total{outcome="` + outcome + `",route="payments"}`: n})
+	p.AwaitMetrics(t, map[string]float64{`observed_requests_total{outcome="` + outcome + `",route="payments"}`: n})
 }
 
 // Waiting returns the number of requests, on all routes, that are waiting for the given reason.

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// PatientUpstream is the upstream section for tests in which requests wait for as long as a busy machine needs.
-const PatientUpstream = "connect_timeout: 1m"
+// Patient is the OutageTimeout for tests in which requests wait for as long as a busy machine needs.
+const Patient = "1m"
 
 // TrafficClients is the number of concurrent clients in [PayDuring].
 const TrafficClients = 16
@@ -64,7 +64,7 @@ func PayDuring(t *testing.T, addr string, up *Upstream, disrupt func()) (failed 
 func RideOut(t *testing.T, s Store, disrupt func(*Proxy)) {
 	t.Helper()
 	up := NewUpstream(t, Created)
-	p := Start(t, Config{Store: s, UpstreamURL: up.URL, Upstream: PatientUpstream, Routes: PaymentsRoute, Log: "level: info"})
+	p := Start(t, Config{Store: s, UpstreamURL: up.URL, OutageTimeout: Patient, Routes: PaymentsRoute, Log: "level: info"})
 	if PayDuring(t, p.Addr, up, func() { disrupt(p) }) > 0 {
 		t.Error("want no payment to fail")
 	}

@@ -76,7 +76,7 @@ func TestRevokedPermissionStopsReplays(t *testing.T) {
 		`replay_auths_total{result="allowed",route="payments"}`:     2,
 		`replay_auths_total{result="denied",route="payments"}`:      6,
 		`replay_auths_total{result="unavailable",route="payments"}`: 0,
-		`rejects_total{reason="replay_refused",route="payments"}`:   6,
+		`rejects_total{reason="denied",route="payments"}`:           6,
 	})
 	p.AwaitLog(t, `"replay_auth":"denied"`)
 }

@@ -73,7 +73,7 @@ func TestObserveForwardsAndReportsOutcomes(t *testing.T) {
 		second.Wait(t)
 		executions += 2
 		harness.Eventually(t, "the concurrent duplicate to be counted", func() bool {
-			return p.Metric(t, `idemproxy_would_total{outcome="replayed",route="payments"}`)+p.Metric(t, `idemproxy_would_total{outcome="in_progress",route="payments"}`) == 3
+			return p.Metric(t, `idemproxy_observed_requests_total{outcome="replayed",route="payments"}`)+p.Metric(t, `idemproxy_observed_requests_total{outcome="in_progress",route="payments"}`) == 3
 		})
 		p.AwaitObserved(t, "executed", 2)
 

@@ -177,8 +177,8 @@ func TestRetryThatCannotWaitIsRetryable(t *testing.T) {
 	}{
 		"max_concurrent":    {limits: "max_concurrent: 1", status: 503},
 		"full queue":        {limits: "max_concurrent: 2", waiters: 1, status: 503},
-		"wait_timeout":      {defaults: "wait_timeout: 100ms", status: 503},
-		"configured status": {defaults: "wait_timeout: 100ms, in_flight_status: 429", status: 429},
+		"in_flight_wait":    {defaults: "in_flight_wait: 100ms", status: 503},
+		"configured status": {defaults: "in_flight_wait: 100ms, in_flight_status: 429", status: 429},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

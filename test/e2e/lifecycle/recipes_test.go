@@ -296,7 +296,7 @@ func TestPackagedConfigKeepsKeysAndNamesUnknownOutcomes(t *testing.T) {
 	up.SetHandler(harness.DropConnection())
 	p.Send(t, harness.Request{Key: "order-7"}).WantRejected(t, 502, "upstream_failed")
 	up.WantExecutions(t, 2)
-	if _, keys, errs := harness.Run(t, "keys", "list", "--listen", p.Addr, "--state", "unknown"); !strings.Contains(keys, "order-7") {
+	if _, keys, errs := harness.Run(t, "keys", "list", "--instance", p.Addr, "--state", "unknown"); !strings.Contains(keys, "order-7") {
 		t.Errorf("got the list\n%s%s\nwant it to show the client's key", keys, errs)
 	}
 }

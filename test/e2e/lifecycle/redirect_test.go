@@ -74,7 +74,7 @@ func TestConcurrentHopExecutesOnce(t *testing.T) {
 		up := harness.NewUpstream(t, addingSlash(harness.Gated(g, harness.Created)))
 		// With fingerprints disabled, only the target distinguishes the hops of a redirect chain.
 		// The additional hops don't count toward the key quota.
-		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: catchAllRoute, Defaults: "in_flight: wait, wait_timeout: 1m, fingerprint: {enabled: false}, max_live_keys_per_scope: 1"}
+		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: catchAllRoute, Defaults: "in_flight: wait, in_flight_wait: 1m, fingerprint: {enabled: false}, max_live_keys_per_scope: 1"}
 		a, b := harness.Start(t, cfg), harness.Start(t, cfg)
 		req := harness.Request{Key: harness.NewKey()}
 		a.SendAndReplay(t, req, 307)

@@ -143,7 +143,7 @@ func TestInFlightStatus(t *testing.T) {
 	gate := harness.NewGate(t)
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Gated(gate, harness.Created), `
   - {name: reject, path: /reject, in_flight_status: 429}
-  - {name: wait, path: /wait, in_flight_status: 503, in_flight: wait, wait_timeout: 10ms}`)
+  - {name: wait, path: /wait, in_flight_status: 503, in_flight: wait, in_flight_wait: 10ms}`)
 	var running []harness.Pending
 	for target, status := range map[string]int{"/reject": 429, "/wait": 503} {
 		req := harness.Request{Target: target, Key: harness.NewKey()}

@@ -166,7 +166,7 @@ func TestWaitersAfterOwnerCrash(t *testing.T) {
 		for _, policy := range []string{"hold", "release"} {
 			g := harness.NewGate(t)
 			up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
-			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 8s, on_unknown_outcome: ` + policy + `}`}
+			cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, in_flight: wait, in_flight_wait: 60s, lease: 8s, on_unknown_outcome: ` + policy + `}`}
 			owner, other := harness.Start(t, cfg), harness.Start(t, cfg)
 			req := harness.Request{Key: harness.NewKey(), Body: "x"}
 			owner.SendAsync(req)
@@ -209,7 +209,7 @@ func TestWaitersDisconnectOrTimeOut(t *testing.T) {
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Text(429, "later")))
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.WaitingRoute + `
-  - {name: impatient, path: /impatient, in_flight: wait, wait_timeout: 300ms}`})
+  - {name: impatient, path: /impatient, in_flight: wait, in_flight_wait: 300ms}`})
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	owner := p.SendAsync(req)
 	g.AwaitArrival(t)
@@ -468,7 +468,7 @@ func TestWaitersOnFingerprintKey(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(g, harness.Created))
-	cfg := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, in_flight: wait, wait_timeout: 60s, lease: 8s, max_live_keys_per_scope: 1, missing_header: derive, key_from: [{fingerprint: 8s}], identity_header: X-Account}`}
+	cfg := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: `  - {name: payments, path: /pay, in_flight: wait, in_flight_wait: 60s, lease: 8s, max_live_keys_per_scope: 1, missing_header: derive, key_from: [{fingerprint: 8s}], identity_header: X-Account}`}
 	a, b := harness.Start(t, cfg), harness.Start(t, cfg)
 	req := harness.Request{Body: "click", Header: harness.AccountHeader()}
 	owner := a.SendAsync(req)

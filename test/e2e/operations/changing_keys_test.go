@@ -91,7 +91,7 @@ func changeUnderLoad(t *testing.T, store harness.Store, routes string) {
 func startPause(t *testing.T, p *harness.Proxy) {
 	t.Helper()
 	var stdout testenv.Output
-	cmd := harness.Command("pause", "--listen", p.Addr, "--for", "5m", "--stdin")
+	cmd := harness.Command("pause", "--instance", p.Addr, "--for", "5m", "--stdin")
 	cmd.Stdout = &stdout
 	stdin, err := cmd.StdinPipe()
 	if err == nil {

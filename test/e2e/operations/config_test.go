@@ -62,7 +62,7 @@ func TestFileWithoutRoutes(t *testing.T) {
 
 	p.Reconfigure(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: "  []"})
 	p.Reload()
-	p.AwaitReloads(t, "ok", 1)
+	p.AwaitReloads(t, "success", 1)
 	p.Send(t, keyed).WantFresh(t, 201)
 	up.WantExecutions(t, 3)
 }

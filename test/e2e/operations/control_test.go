@@ -66,7 +66,7 @@ func TestControlResolveWakesWaiters(t *testing.T) {
 		g.AwaitArrival(t)
 		waiters := p.StartWaiters(t, 2, req)
 		keys := p.ListKeys(t, "limit=1000")
-		if len(keys) != 1 || keys[0].State != "in-progress" {
+		if len(keys) != 1 || keys[0].State != "in_progress" {
 			t.Fatalf("got keys %+v, want one in-progress key", keys)
 		}
 		up.SetHandler(harness.Created)
@@ -186,7 +186,7 @@ func TestControlDrain(t *testing.T) {
 func TestReadyWhileRequestsFail(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 6s", Routes: harness.PaymentsRoute})
+	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, OutageTimeout: "6s", Routes: harness.PaymentsRoute})
 	wantHealth := func(code, want string) {
 		t.Helper()
 		out, err := harness.Command("healthcheck", "--ready", "--timeout", "1m", "--config", p.ConfigFile).CombinedOutput()

@@ -34,10 +34,10 @@ func TestKeysThroughLocalSocket(t *testing.T) {
 	if out := keys(0, "list", "-c", other.ConfigFile, "--json"); strings.Contains(out, found[1]) {
 		t.Errorf("another instance lists the key: %s", out)
 	}
-	if out := keys(2, "list"); !strings.Contains(out, "select an instance with --listen") {
+	if out := keys(2, "list"); !strings.Contains(out, "select an instance with --instance") {
 		t.Errorf("got %q, want a request to choose between the instances", out)
 	}
-	keys(0, "resolve", "--listen", p.Addr, hash, "--not-executed")
+	keys(0, "resolve", "--instance", p.Addr, hash, "--not-executed")
 	p.AwaitLog(t, `"action":"resolve"`, "a local command (uid ")
 	p.Send(t, req).WantFresh(t, 201)
 	up.WantKeyExecutions(t, req.Key, 2)

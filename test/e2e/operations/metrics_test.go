@@ -37,11 +37,11 @@ func TestMetricsCountEveryOutcome(t *testing.T) {
 		`rejects_total{reason="missing_identity",route="payments"}`:      1,
 		`rejects_total{reason="invalid_identity",route="payments"}`:      1,
 		`rejects_total{reason="request_too_large",route="payments"}`:     1,
-		`records_bytes_count`:                                         3,
-		`in_flight{route="payments"}`:                                 0,
-		`overhead_seconds_count{outcome="executed",route="payments"}`: 3,
-		`overhead_seconds_count{outcome="replayed",route="payments"}`: 2,
-		`store_failures_total{op="claim"}`:                            0,
+		`record_size_bytes_count`:                                        3,
+		`in_flight{route="payments"}`:                                    0,
+		`overhead_seconds_count{outcome="executed",route="payments"}`:    3,
+		`overhead_seconds_count{outcome="replayed",route="payments"}`:    2,
+		`store_failures_total{op="claim"}`:                               0,
 	})
 	got := p.Metrics(t)
 	for series, want := range map[string]float64{

@@ -101,7 +101,7 @@ func TestPauseDuringUpstreamRestart(t *testing.T) {
 	}
 	for _, flags := range []string{"--for=5m", "--ready=/health"} {
 		awaitProgress()
-		if exit, out, stderr := harness.Run(t, "pause", "--listen", p.Addr, flags, "--", "sh", "-c", "kill -9 $(cat "+pid+"); sleep 0.2; "+startUpstream); exit != 0 {
+		if exit, out, stderr := harness.Run(t, "pause", "--instance", p.Addr, flags, "--", "sh", "-c", "kill -9 $(cat "+pid+"); sleep 0.2; "+startUpstream); exit != 0 {
 			t.Errorf("got exit code %d, want 0: %s%s", exit, out, stderr)
 		}
 	}
@@ -135,7 +135,7 @@ func TestPauseEndsWithItsCommand(t *testing.T) {
 
 	token := filepath.Join(t.TempDir(), "token")
 	harness.WriteFile(t, token, harness.ControlToken)
-	for _, flags := range [][]string{{"--listen", p.Addr}, {"--control", p.ControlAddr, "--token-file", token}} {
+	for _, flags := range [][]string{{"--instance", p.Addr}, {"--control", p.ControlAddr, "--token-file", token}} {
 		pid := filepath.Join(t.TempDir(), "pid")
 		cmd := harness.Command(append([]string{"pause", "--for", "5m"}, append(flags, "sh", "-c", "echo $$ >"+pid+"; exec sleep 1000")...)...)
 		if err := cmd.Start(); err != nil {
@@ -167,7 +167,7 @@ func TestPauseExitCodes(t *testing.T) {
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	c := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
 	pause := func(args ...string) (int, string) {
-		exit, _, stderr := harness.Run(t, append([]string{"pause", "--listen", c.Addr}, args...)...)
+		exit, _, stderr := harness.Run(t, append([]string{"pause", "--instance", c.Addr}, args...)...)
 		return exit, stderr
 	}
 	if exit, stderr := pause("sh", "-c", "exit 7"); exit != 7 {
@@ -214,11 +214,11 @@ func TestPauseUntilStdinCloses(t *testing.T) {
 	parallelOnLinux(t)
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
-	if exit, _, stderr := harness.Run(t, "pause", "--listen", p.Addr, "--stdin", "true"); exit != 2 {
+	if exit, _, stderr := harness.Run(t, "pause", "--instance", p.Addr, "--stdin", "true"); exit != 2 {
 		t.Errorf("--stdin with a command: got exit code %d, want 2: %s", exit, stderr)
 	}
 	var stdout testenv.Output
-	cmd := harness.Command("pause", "--listen", p.Addr, "--for", "5m", "--stdin")
+	cmd := harness.Command("pause", "--instance", p.Addr, "--for", "5m", "--stdin")
 	cmd.Stdout = &stdout
 	stdin, err := cmd.StdinPipe()
 	if err != nil {

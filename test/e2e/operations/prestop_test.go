@@ -126,7 +126,7 @@ func TestDrainClosesIdleConnections(t *testing.T) {
 	h2.Post(t, 1, "/pay", harness.NewKey(), "x", true)
 	awaitFrame(http2.FrameData)
 
-	if exit, _, stderr := harness.Run(t, "drain", "--listen", p.Addr); exit != 0 {
+	if exit, _, stderr := harness.Run(t, "drain", "--instance", p.Addr); exit != 0 {
 		t.Fatal(stderr)
 	}
 	wantPreStop(t, preStop(p, "0s"), 200, "no requests")
@@ -174,7 +174,7 @@ func TestDrainSparesSlowHTTP2Client(t *testing.T) {
 		}
 		harness.Eventually(t, "the requests to be forwarded", func() bool { return len(up.Requests()) == (i+1)*streams })
 	}
-	_, _, _ = harness.Run(t, "drain", "--listen", p.Addr)
+	_, _, _ = harness.Run(t, "drain", "--instance", p.Addr)
 	for _, c := range clients {
 		for n := range uint32(streams) {
 			must(c.WriteRSTStream(2*n+1, http2.ErrCodeCancel))

@@ -17,7 +17,7 @@ const checkout = `
     key_from: [{fingerprint: 3s}]
     fingerprint: {cookies: [session]}
     in_flight: wait
-    wait_timeout: 1m
+    in_flight_wait: 1m
     lease: 3s`
 
 // order returns a new form submission for the checkout route.

@@ -51,7 +51,7 @@ func TestReadinessWithoutFailClosedRoutes(t *testing.T) {
 			p.AwaitMetrics(t, map[string]float64{"not_ready": 0})
 			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
 			p.Reconfigure(t, closed)
-			p.AwaitReloads(t, "ok", 2)
+			p.AwaitReloads(t, "success", 2)
 			p.AwaitStoreOutage()
 			up.WantExecutions(t, 1)
 		})

@@ -32,7 +32,7 @@ func TestReload(t *testing.T) {
 	changed := old
 	changed.Defaults = "mismatch_status: 409"
 	p.Reconfigure(t, changed)
-	p.AwaitReloads(t, "ok", 1)
+	p.AwaitReloads(t, "success", 1)
 	p.AwaitLog(t, "configuration reloaded", "file change", "routes[0].mismatch_status")
 	p.Send(t, other).WantRejected(t, 409, "key_reuse")
 	p.Send(t, req).WantReplayOf(t, first) // records survive the reload
@@ -40,12 +40,12 @@ func TestReload(t *testing.T) {
 	changed.Routes += "\n  - {name: orders, path: /orders}"
 	p.Reconfigure(t, changed)
 	p.Reload() // SIGHUP skips the debounce delay, but the file watcher may still reload first
-	p.AwaitReloads(t, "ok", 2)
+	p.AwaitReloads(t, "success", 2)
 	p.AwaitLog(t, "configuration reloaded", "SIGHUP")
 	p.Send(t, harness.Request{Target: "/orders"}).WantRejected(t, 400, "missing_key")
 
 	p.Reconfigure(t, old)
-	p.AwaitReloads(t, "ok", 3)
+	p.AwaitReloads(t, "success", 3)
 	p.Send(t, harness.Request{Target: "/orders"}).WantFresh(t, 201)
 	p.AwaitMetrics(t, map[string]float64{`rejects_total{reason="missing_key",route="orders"}`: 1}) // a removed route keeps its counters
 	p.Send(t, req).WantReplayOf(t, first)
@@ -83,7 +83,7 @@ func TestReloadFromConfigMap(t *testing.T) {
 		s.Defaults = fmt.Sprintf("mismatch_status: %d", status)
 		mount(fmt.Sprintf("..2026_%d", i+2), s)
 		_ = os.RemoveAll(filepath.Join(dir, fmt.Sprintf("..2026_%d", i+1)))
-		p.AwaitReloads(t, "ok", float64(i+1))
+		p.AwaitReloads(t, "success", float64(i+1))
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		p.Send(t, req).WantFresh(t, 201)
 		req.Body = "y"
@@ -107,13 +107,13 @@ func TestReloadWithRequestInFlight(t *testing.T) {
 	strict.Routes = `  - {name: payments, path: /pay, max_request_body: 1KiB, max_response_body: 1B}`
 	strict.Limits = "max_concurrent: 1"
 	p.Reconfigure(t, strict)
-	p.AwaitReloads(t, "ok", 1)
+	p.AwaitReloads(t, "success", 1)
 	another := harness.Request{Key: harness.NewKey(), Body: "x"}
 	p.Send(t, another).WantRejected(t, 503, "overloaded")
 
 	strict.Limits = "max_buffered_bytes: 2KiB"
 	p.Reconfigure(t, strict)
-	p.AwaitReloads(t, "ok", 2)
+	p.AwaitReloads(t, "success", 2)
 	p.Send(t, another).WantRejected(t, 503, "overloaded")
 	g.Open()
 	first := running.Wait(t).WantFresh(t, 201)
@@ -122,7 +122,7 @@ func TestReloadWithRequestInFlight(t *testing.T) {
 	p.Send(t, req).WantRejected(t, 413, "request_too_large")
 
 	p.Reconfigure(t, old)
-	p.AwaitReloads(t, "ok", 3)
+	p.AwaitReloads(t, "success", 3)
 	p.Send(t, req).WantReplayOf(t, first) // recorded in full, under the original rule
 	up.WantBodyExecutions(t, req.Body, 1)
 }
@@ -169,7 +169,7 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	none := good
 	none.Routes = "  []"
 	p.Reconfigure(t, none)
-	p.AwaitReloads(t, "ok", 1)
+	p.AwaitReloads(t, "success", 1)
 	p.AwaitLog(t, "no routes are configured")
 	p.Send(t, harness.Request{}).WantFresh(t, 201)
 }
@@ -232,7 +232,7 @@ func TestReloadReportsSettingsThatNeedRestart(t *testing.T) {
 	s.Routes = `  - {name: payments, path: /pay, docs_url: "https://docs.example/keys"}`
 	p.AddSecrets("hidden-in-the-file")
 	p.Reconfigure(t, s)
-	p.AwaitReloads(t, "ok", 1)
+	p.AwaitReloads(t, "success", 1)
 	p.AwaitLog(t, `"level":"warn"`, "changed settings require a restart", `"settings":["server.body_timeout","upstream.url","store.type","store.redis.password"]`)
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	p.Send(t, req).WantFresh(t, 201)
@@ -243,7 +243,7 @@ func TestReloadReportsSettingsThatNeedRestart(t *testing.T) {
 	before := strings.Count(p.Log.String(), "require a restart")
 	s.Routes = harness.PaymentsRoute
 	p.Reconfigure(t, s)
-	p.AwaitReloads(t, "ok", 2)
+	p.AwaitReloads(t, "success", 2)
 	harness.Eventually(t, "warned again", func() bool { return strings.Count(p.Log.String(), "require a restart") == before+1 })
 }
 
@@ -264,7 +264,7 @@ func TestReloadChangesLogLevel(t *testing.T) {
 			p.AwaitReloads(t, "unchanged", 1)
 			continue
 		}
-		p.AwaitReloads(t, "ok", reloads-1)
+		p.AwaitReloads(t, "success", reloads-1)
 		before := lines()
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
 		harness.Eventually(t, "counted", func() bool { return p.Metric(t, `idemproxy_in_flight{route="payments"}`) == 0 })
@@ -309,7 +309,7 @@ func TestReloadUnderLoad(t *testing.T) {
 	for i := range 10 {
 		p.Reconfigure(t, []harness.Config{other, one}[i%2])
 		p.Reload()
-		p.AwaitReloads(t, "ok", float64(i+1))
+		p.AwaitReloads(t, "success", float64(i+1))
 	}
 	stop.Store(true)
 	clients.Wait()
@@ -372,11 +372,11 @@ func TestRetriesReplayAcrossReloads(t *testing.T) {
 		"header route added":   {plain, plain + byHeader, "rejected"},
 		"fingerprint changed":  {plain, with("fingerprint: {body: json}"), "rejected"},
 		"replay scope changed": {plain, with("replay_scope_headers: [X-By]"), "rejected"},
-		"fallback route added": {byQuery, plain + byQuery, "ok"},
-		"sibling route added":  {byQuery, byQuery + "  - {name: cash, path: /pay, query: {by: cash}}", "ok"},
-		"parts reordered":      {plain, with("fingerprint: {parts: [body, query, path, method]}"), "ok"},
-		"fingerprint disabled": {plain, with("fingerprint: {enabled: false}"), "ok"},
-		"replay scope removed": {plain, with("replay_scope_headers: []"), "ok"},
+		"fallback route added": {byQuery, plain + byQuery, "success"},
+		"sibling route added":  {byQuery, byQuery + "  - {name: cash, path: /pay, query: {by: cash}}", "success"},
+		"parts reordered":      {plain, with("fingerprint: {parts: [body, query, path, method]}"), "success"},
+		"fingerprint disabled": {plain, with("fingerprint: {enabled: false}"), "success"},
+		"replay scope removed": {plain, with("replay_scope_headers: []"), "success"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

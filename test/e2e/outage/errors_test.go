@@ -13,13 +13,13 @@ import (
 
 func TestServerErrorFailsOnlyHealthPath(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	s.SetProbeHandler(serverError)
 	s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
 	s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
 
 	// The proxy's own retry waits until a probe has passed.
-	root := start(t, harness.Config{Routes: resendRoute, Upstream: "connect_timeout: 5m"})
+	root := start(t, harness.Config{Routes: resendRoute, OutageTimeout: "5m"})
 	root.SetProbeHandler(serverError)
 	root.Send(t, root.newPayment(badGateway)).WantFresh(t, 201)
 	root.wantLogged(t, "upstream is down", 0)
@@ -27,7 +27,7 @@ func TestServerErrorFailsOnlyHealthPath(t *testing.T) {
 
 func TestPauseOutlastsServerErrorFromHealthPath(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	harness.DecodeControl[harness.Object](t, s.Call(t, "POST", "/pause?for=4m", ""), 200, "")
 	var probes atomic.Int64
 	const failures = 2
@@ -60,7 +60,7 @@ func TestPauseEndsDespiteServerErrorFromRoot(t *testing.T) {
 // A probe after every 500 would take each turn of the healthy backend, and all requests would fail.
 func TestProbesLeaveHealthyBackendToRequests(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	var turns atomic.Int64
 	roundRobin := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if turns.Add(1)%2 == 1 {
@@ -83,7 +83,7 @@ func TestProbesLeaveHealthyBackendToRequests(t *testing.T) {
 
 func TestSporadicServerErrorsDoNotHideRestart(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	harness.Eventually(t, "enough passed probes to skip the most errors", func() bool {
 		s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
 		s.Send(t, s.newPayment()).WantFresh(t, 201)
@@ -166,7 +166,7 @@ func TestRecordedErrorsAreCounted(t *testing.T) {
 
 func TestRefusedConnectionCountsAsUnreachable(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: "connect_timeout: 2s, keep_alive: false, health_path: none"})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: "2s", Upstream: "keep_alive: false, health_path: none"})
 	s.Send(t, s.newPayment(harness.DropConnection())).WantRejected(t, 502, "upstream_failed")
 	s.Server.Close()
 	s.Send(t, s.newPayment()).WantRejected(t, 502, "upstream_unreachable")

@@ -39,7 +39,7 @@ func startGRPC(t *testing.T) *grpcService {
 	s.serve(t)
 	s.Proxy = harness.Start(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: "https://" + s.addr, Routes: `  - {name: payments, path: /shop.Till/}`,
-		Upstream: fmt.Sprintf("%s, tls: {ca_file: %q}", patient, ca.File),
+		OutageTimeout: patient, Upstream: fmt.Sprintf("%s, tls: {ca_file: %q}", healthPath, ca.File),
 	})
 	s.client, err = grpc.NewClient("passthrough:///"+s.Addr, grpc.WithAuthority("service.example"), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {

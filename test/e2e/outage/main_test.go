@@ -22,8 +22,11 @@ const (
 	reconcileRoute = `  - {name: payments, path: /pay, methods: [POST], reference: {json: /ref}, on_unknown_outcome: reconcile,
       reconcile: {url: "/pay?ref={reference}", match: /ref, status: 201}}`
 
-	// patient lets requests wait for as long as a test needs, and lets no trial request through.
-	patient = "connect_timeout: 5m, health_path: /health"
+	// patient lets requests wait for as long as a test needs.
+	patient = "5m"
+
+	// healthPath lets no trial request through.
+	healthPath = "health_path: /health"
 )
 
 // with adds settings to a route.

@@ -51,7 +51,7 @@ func TestWarningIfGatewayAnswersProbe(t *testing.T) {
 // WordPress serves its API at the path /, but GET / runs no API handler.
 func TestRequestForRootOnCatchAllRouteStartsProbe(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: `  - {name: payments, path: /}`, Upstream: "connect_timeout: 5m"})
+	s := start(t, harness.Config{Routes: `  - {name: payments, path: /}`, OutageTimeout: "5m"})
 	lost := s.newPayment(s.crash)
 	lost.Target = "/?rest_route=/wc/v3/orders"
 	wantFirstError(t, s.Send(t, lost))
@@ -82,7 +82,7 @@ func TestRouteForRootNeedsHealthPath(t *testing.T) {
 // The gateway redirects plain HTTP without asking the service, so such a probe would always pass.
 func TestProbeIsNotRedirectedToHTTPS(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	s.SetProbeHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		switch {
 		case r.Header.Get("X-Forwarded-Proto") != "https":
@@ -128,7 +128,7 @@ func TestProbeReadsTheBody(t *testing.T) {
 
 func TestWrongHealthPathDelaysNoKeyUntilItPasses(t *testing.T) {
 	t.Parallel()
-	s := startUnused(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := startUnused(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	s.SetProbeHandler(serverError)
 	s.Send(t, s.newPayment()).WantFresh(t, 201)
 	const warning = "health_path fails although a request has succeeded"
@@ -157,7 +157,7 @@ func TestWrongHealthPathDelaysNoKeyUntilItPasses(t *testing.T) {
 
 func TestWarningIfHealthPathIsNotFound(t *testing.T) {
 	t.Parallel()
-	s := startUnused(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := startUnused(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	s.SetProbeHandler(harness.Text(404, ""))
 	for range 3 {
 		s.Send(t, s.newPayment()).WantFresh(t, 201)
@@ -172,7 +172,7 @@ func TestWarningIfHealthPathIsNotFound(t *testing.T) {
 // Each probe that hangs occupies one of the service's workers.
 func TestAtMostTwoProbesHang(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: "connect_timeout: 4s, health_path: /health"})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: "4s", Upstream: "health_path: /health"})
 	s.SetProbeHandler(badGateway)
 	wantFirstError(t, s.Send(t, s.newPayment(badGateway)))
 	s.awaitDown(t)
@@ -201,7 +201,7 @@ func TestEachProbeUsesNewConnection(t *testing.T) {
 			protocols.SetUnencryptedHTTP2(true)
 			l := harness.Listen(t)
 			up, balancer := harness.ServeUpstream(t, l, &protocols, harness.Created), testenv.StartShim(t, l.Addr().String())
-			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: scheme + "://" + balancer.Addr(), Routes: holdRoute, Upstream: patient})
+			p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: scheme + "://" + balancer.Addr(), Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
 			p.AwaitHealthPath(t)
 			up.SetProbeHandler(badGateway)

@@ -24,7 +24,7 @@ func TestDuplicatesLeaveHalfOfQueueToNewKeys(t *testing.T) {
 		t.Run(limit, func(t *testing.T) {
 			t.Parallel()
 			// With this lease, the only renewal is the mark of the disconnect.
-			s := start(t, harness.Config{Routes: with(holdRoute, "lease: 1h, wait_timeout: 5m, max_request_body: 1MiB"), Upstream: patient, Limits: share.limits})
+			s := start(t, harness.Config{Routes: with(holdRoute, "lease: 1h, in_flight_wait: 5m, max_request_body: 1MiB"), OutageTimeout: patient, Upstream: healthPath, Limits: share.limits})
 			g := harness.NewGate(t)
 			req := share.newPayment(s, harness.Gated(g, s.pay))
 			conn := s.Open(t, req)

@@ -15,7 +15,7 @@ func TestProxyRetriesAfterRestart(t *testing.T) {
 	for name, route := range recoveringRoutes {
 		t.Run(name, func(t *testing.T) {
 			harness.ForLocalAndSharedStore(t, func(t *testing.T, store harness.Store) {
-				s := start(t, harness.Config{Store: store, Routes: route, Upstream: patient})
+				s := start(t, harness.Config{Store: store, Routes: route, OutageTimeout: patient, Upstream: healthPath})
 				req := s.newPayment(s.crash)
 				pending := s.SendAsync(req)
 				s.awaitCrash(t)
@@ -38,7 +38,7 @@ func TestProxyRetriesAfterRestart(t *testing.T) {
 
 func TestOnlyCrashesAreRetried(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: with(resendRoute, "unknown_statuses: [500, 502, 503, 504]"), Upstream: patient})
+	s := start(t, harness.Config{Routes: with(resendRoute, "unknown_statuses: [500, 502, 503, 504]"), OutageTimeout: patient, Upstream: healthPath})
 	for _, status := range []int{500, 503, 504} {
 		req := s.newPayment(s.commitThen(harness.Text(status, "")))
 		if res := s.Send(t, req).WantFresh(t, status); res.Get("X-Should-Retry") != "true" {
@@ -55,7 +55,7 @@ func TestOnlyCrashesAreRetried(t *testing.T) {
 // Whatever goes wrong with the retry, the client must not conclude that the payment was not executed.
 func TestFailedRetryYieldsFirstError(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: resendRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: resendRoute, OutageTimeout: patient, Upstream: healthPath})
 	secure := func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		w.Header().Set("Location", "https://service.example/pay")
 		w.WriteHeader(308)
@@ -78,7 +78,7 @@ func TestFailedRetryYieldsFirstError(t *testing.T) {
 
 func TestPoisonRequestIsRetriedOncePerKey(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: resendRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: resendRoute, OutageTimeout: patient, Upstream: healthPath})
 	drop := harness.DropConnection()
 	req := s.newPayment(drop, drop, drop, drop)
 	s.Send(t, req).WantRejected(t, 502, "upstream_failed")
@@ -91,7 +91,7 @@ func TestRetryNeverClaimsFreeKey(t *testing.T) {
 	for name, route := range recoveringRoutes {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := start(t, harness.Config{Routes: route, Upstream: patient})
+			s := start(t, harness.Config{Routes: route, OutageTimeout: patient, Upstream: healthPath})
 			req := s.newPayment(s.crash)
 			pending := s.SendAsync(req)
 			s.awaitCrash(t)
@@ -107,7 +107,7 @@ func TestRetryNeverClaimsFreeKey(t *testing.T) {
 
 func TestRetryNeverFailsOpen(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, store harness.Store, server harness.StoreServer) {
-		s := start(t, harness.Config{Store: store, Routes: with(reconcileRoute, "on_store_failure: pass-through"), Upstream: patient})
+		s := start(t, harness.Config{Store: store, Routes: with(reconcileRoute, "on_store_failure: pass-through"), OutageTimeout: patient, Upstream: healthPath})
 		req := s.newPayment(s.crash)
 		pending := s.SendAsync(req)
 		s.awaitCrash(t)
@@ -121,7 +121,7 @@ func TestRetryNeverFailsOpen(t *testing.T) {
 func TestReplayAuthCannotAnswerForTheRetry(t *testing.T) {
 	t.Parallel()
 	auth := harness.NewUpstream(t, harness.Text(401, ""))
-	s := start(t, harness.Config{Routes: with(resendRoute, `replay_auth: {url: "`+auth.URL+`"}`), Upstream: patient})
+	s := start(t, harness.Config{Routes: with(resendRoute, `replay_auth: {url: "`+auth.URL+`"}`), OutageTimeout: patient, Upstream: healthPath})
 	req := s.newPayment(s.commitThen(badGateway))
 	wantFirstError(t, s.Send(t, req))
 	auth.WantExecutions(t, 1)
@@ -129,9 +129,9 @@ func TestReplayAuthCannotAnswerForTheRetry(t *testing.T) {
 }
 
 func TestRetryGivesUp(t *testing.T) {
-	t.Run("after connect_timeout", func(t *testing.T) {
+	t.Run("after outage_timeout", func(t *testing.T) {
 		t.Parallel()
-		s := start(t, harness.Config{Routes: resendRoute, Upstream: "connect_timeout: 2s"})
+		s := start(t, harness.Config{Routes: resendRoute, OutageTimeout: "2s"})
 		req := s.newPayment(s.crash)
 		wantFirstError(t, s.Send(t, req))
 		s.wantAttempts(t, req, 1)
@@ -139,7 +139,7 @@ func TestRetryGivesUp(t *testing.T) {
 	})
 	t.Run("on shutdown", func(t *testing.T) {
 		t.Parallel()
-		s := start(t, harness.Config{Routes: resendRoute, Upstream: patient})
+		s := start(t, harness.Config{Routes: resendRoute, OutageTimeout: patient, Upstream: healthPath})
 		pending := s.SendAsync(s.newPayment(s.crash))
 		s.awaitDown(t)
 		s.Terminate()
@@ -148,7 +148,7 @@ func TestRetryGivesUp(t *testing.T) {
 	})
 	t.Run("if the client leaves", func(t *testing.T) {
 		t.Parallel()
-		s := start(t, harness.Config{Routes: resendRoute, Upstream: patient})
+		s := start(t, harness.Config{Routes: resendRoute, OutageTimeout: patient, Upstream: healthPath})
 		req := s.newPayment(s.crash)
 		conn := s.Open(t, req)
 		s.awaitDown(t)
@@ -173,7 +173,7 @@ func TestRetryForHTTP2Client(t *testing.T) {
 
 func TestRetryOfRedirectHop(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: resendRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: resendRoute, OutageTimeout: patient, Upstream: healthPath})
 	req := s.newPayment(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		w.Header().Set("Location", "/pay?step=2")
 		w.WriteHeader(307)

@@ -13,7 +13,7 @@ import (
 
 func TestOutageCostsOnlyTheRequestInFlight(t *testing.T) {
 	harness.ForLocalAndSharedStore(t, func(t *testing.T, store harness.Store) {
-		s := start(t, harness.Config{Store: store, Routes: holdRoute, Upstream: patient})
+		s := start(t, harness.Config{Store: store, Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 		done, lost := s.newPayment(), s.newPayment(s.crash)
 		first := s.Send(t, done).WantFresh(t, 201)
 		if n := len(s.Probes()); n != 1 {
@@ -47,9 +47,9 @@ func TestOutageCostsOnlyTheRequestInFlight(t *testing.T) {
 	})
 }
 
-func TestKeyStaysFreeAfterConnectTimeout(t *testing.T) {
+func TestKeyStaysFreeAfterOutageTimeout(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: "connect_timeout: 2s, health_path: /health"})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: "2s", Upstream: "health_path: /health"})
 	s.Send(t, s.newPayment(s.crash))
 	s.awaitDown(t)
 	req := s.newPayment()
@@ -62,7 +62,7 @@ func TestKeyStaysFreeAfterConnectTimeout(t *testing.T) {
 
 func TestWaitingIsLimitedAndEnds(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient, Limits: "max_concurrent: 1"})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath, Limits: "max_concurrent: 1"})
 	s.Send(t, s.newPayment(s.crash))
 	s.awaitDown(t)
 	s.AwaitInFlight(t, 0)
@@ -107,7 +107,7 @@ func TestNoProbe(t *testing.T) {
 
 func TestRootThatAlwaysFails(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: "connect_timeout: 5m"})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: "5m"})
 	s.SetProbeHandler(harness.Text(503, ""))
 	s.Send(t, s.newPayment(badGateway))
 	s.awaitDown(t)
@@ -119,7 +119,7 @@ func TestRootThatAlwaysFails(t *testing.T) {
 
 func TestMadeUpHostStopsNoOther(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	s.SetProbeHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if r.Host != "service.example" {
 			badGateway(w, r)
@@ -169,7 +169,7 @@ func TestFloodOfFailuresStopsNoHealthyOperation(t *testing.T) {
 // The redelivery of a webhook that waited for its original must not be fed to the outage that freed the key.
 func TestWaitingDuplicateWaitsForTheUpstream(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: with(holdRoute, "in_flight: wait, wait_timeout: 60s, release_statuses: [429]"), Upstream: patient})
+	s := start(t, harness.Config{Routes: with(holdRoute, "in_flight: wait, in_flight_wait: 60s, release_statuses: [429]"), OutageTimeout: patient, Upstream: healthPath})
 	gate := harness.NewGate(t)
 	req := s.newPayment(harness.Gated(gate, harness.Text(429, "")))
 	original := s.SendAsync(req)
@@ -188,7 +188,7 @@ func TestWaitingDuplicateWaitsForTheUpstream(t *testing.T) {
 // A service mesh reports a dead backend with a trailers-only response.
 func TestGRPCUnavailableIsNotTheResult(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Routes: holdRoute, Upstream: patient})
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	req := s.newPayment(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 		s.down.Store(true)
 		w.Header().Set("Content-Type", "application/grpc")

@@ -84,7 +84,7 @@ func TestPartialResponseIsFlushed(t *testing.T) {
 func TestRequestsWaitForRestartingUpstream(t *testing.T) {
 	t.Parallel()
 	port := testenv.FreePort()
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(port), Upstream: "connect_timeout: 1h", Routes: harness.WithLimits(`  - {name: payments, path: /pay, max_request_body: 400KiB}`, "max_buffered_bytes: 1MiB")})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(port), OutageTimeout: "1h", Routes: harness.WithLimits(`  - {name: payments, path: /pay, max_request_body: 400KiB}`, "max_buffered_bytes: 1MiB")})
 	type result struct {
 		harness.Request
 		*harness.Response

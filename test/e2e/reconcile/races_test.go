@@ -46,7 +46,7 @@ func TestConcurrentRetriesGetSameResponse(t *testing.T) {
 
 func TestWaitingDuplicatesWaitForTheLookup(t *testing.T) {
 	t.Parallel()
-	s, p := start(t, harness.MemoryStore(), route(lookupByQuery, "in_flight: wait, wait_timeout: 60s"))
+	s, p := start(t, harness.MemoryStore(), route(lookupByQuery, "in_flight: wait, in_flight_wait: 60s"))
 	pay := s.newPayment()
 	pay.onPost(pay.execute(harness.Text(504, "")))
 	p.Send(t, pay.Request).WantFresh(t, 504)
@@ -131,7 +131,7 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 			var protocols http.Protocols
 			protocols.SetHTTP1(true)
 			protocols.SetUnencryptedHTTP2(true)
-			l, settings := harness.Listen(t), "connect_timeout: 4m"
+			l, settings := harness.Listen(t), ""
 			if scheme == "https" {
 				ca := harness.NewCA(t)
 				cert, err := tls.LoadX509KeyPair(ca.Issue("upstream", "upstream"))
@@ -139,11 +139,11 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 					t.Fatal(err)
 				}
 				l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{cert}})
-				settings += fmt.Sprintf(", tls: {ca_file: %q}", ca.File)
+				settings = fmt.Sprintf("tls: {ca_file: %q}", ca.File)
 			}
 			harness.ServeUpstream(t, l, &protocols, s.handle)
 			shim := testenv.StartShim(t, l.Addr().String())
-			holder := harness.Start(t, harness.Config{Store: store, UpstreamURL: scheme + "://" + shim.Addr(), Upstream: settings, Routes: routes})
+			holder := harness.Start(t, harness.Config{Store: store, UpstreamURL: scheme + "://" + shim.Addr(), OutageTimeout: "4m", Upstream: settings, Routes: routes})
 
 			shim.Pause()
 			pay := s.newPayment()

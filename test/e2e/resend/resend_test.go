@@ -28,7 +28,7 @@ func TestUnknownOutcomesAreResent(t *testing.T) {
 		s.want(t, committed, 3, 1)
 		s.want(t, declined, 2, 0)
 		s.want(t, lost, 2, 1)
-		p.AwaitMetrics(t, map[string]float64{`resends_total{route="payments"}`: 4, `unknown_outcomes_total{cause="lease",route="payments"}`: 0})
+		p.AwaitMetrics(t, map[string]float64{`resends_total{route="payments"}`: 4, `unknown_outcomes_total{cause="crash",route="payments"}`: 0})
 		p.AwaitLog(t, `"resent":true`, `"outcome":"executed"`)
 	})
 }
@@ -52,7 +52,7 @@ func TestCrashedClaimIsResent(t *testing.T) {
 
 func TestWaitingDuplicatesWaitForTheResend(t *testing.T) {
 	harness.ForLocalAndSharedStore(t, func(t *testing.T, store harness.Store) {
-		s, p := start(t, store, route("in_flight: wait, wait_timeout: 60s"))
+		s, p := start(t, store, route("in_flight: wait, in_flight_wait: 60s"))
 		req, lost, resent := newPayment(), harness.NewGate(t), harness.NewGate(t)
 		s.SetHandler(harness.Gated(lost, harness.Text(504, "")))
 		first := p.SendAsync(req)

@@ -66,7 +66,7 @@ func TestReloadThatStrandsKeysIsLogged(t *testing.T) {
 				p.Reconfigure(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: s.URL, Routes: routes})
 				p.Reload()
 				reloads++
-				p.AwaitReloads(t, "ok", reloads)
+				p.AwaitReloads(t, "success", reloads)
 			}
 			req := s.timeOut(t, p, newPayment())
 			reload(route("ttl: 48h"))

@@ -77,7 +77,7 @@ func TestDelayedClaimIsRolledBack(t *testing.T) {
 	t.Parallel()
 	d := newDelayer(t, testenv.StartRedis(t).Addr())
 	up := harness.NewRawUpstream(t, harness.RawCreated)
-	p := harness.Start(t, harness.Config{Store: harness.RedisStoreAt(d.addr, harness.StoreTimeout), UpstreamURL: up.URL, Upstream: harness.ImpatientUpstream, Routes: harness.PaymentsRoute})
+	p := harness.Start(t, harness.Config{Store: harness.RedisStoreAt(d.addr, harness.StoreTimeout), UpstreamURL: up.URL, OutageTimeout: harness.Impatient, Routes: harness.PaymentsRoute})
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	d.hold(claimCommand)
 	p.Send(t, req).WantRejected(t, 503, "store_unavailable")

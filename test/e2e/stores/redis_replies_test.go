@@ -69,7 +69,7 @@ func TestErrorFromRedisProxyRollsBackClaim(t *testing.T) {
 			return b
 		})
 		up := harness.NewRawUpstream(t, harness.RawCreated)
-		p := harness.Start(t, harness.Config{Store: harness.RedisStoreAt(addr, harness.StoreTimeout), UpstreamURL: up.URL, Upstream: harness.PatientUpstream, Routes: harness.PaymentsRoute})
+		p := harness.Start(t, harness.Config{Store: harness.RedisStoreAt(addr, harness.StoreTimeout), UpstreamURL: up.URL, OutageTimeout: harness.Patient, Routes: harness.PaymentsRoute})
 		req := harness.Request{Key: harness.NewKey(), Body: "x"}
 		fails.Store(true)
 		p.SendAndReplay(t, req, 201)

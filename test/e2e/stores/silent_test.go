@@ -47,7 +47,7 @@ func awaitFailingFast(t *testing.T, p *harness.Proxy, requests []harness.Request
 func TestLongSilentStoreFailsFast(t *testing.T) {
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		up := harness.NewUpstream(t, harness.Created)
-		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Upstream: harness.ImpatientUpstream, Routes: harness.PaymentsRoute, Log: "level: warn"})
+		p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, OutageTimeout: harness.Impatient, Routes: harness.PaymentsRoute, Log: "level: warn"})
 		requests := newPayments(100)
 		srv.Pause()
 		awaitFailingFast(t, p, requests)
@@ -67,7 +67,7 @@ func TestSilentMasterDoesNotAffectOtherMasters(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.StartWithControl(t, harness.Config{
 		Store: harness.RedisStoreAt(nodes[0].Addr(), harness.StoreTimeout), UpstreamURL: up.URL,
-		Upstream: harness.ImpatientUpstream, Routes: harness.PaymentsRoute, Log: "level: warn",
+		OutageTimeout: harness.Impatient, Routes: harness.PaymentsRoute, Log: "level: warn",
 	})
 	// Execute keys to learn which master has them, and then free them again.
 	var silent, healthy []harness.Request

@@ -27,8 +27,8 @@ const (
 	lastBytes = 1000
 
 	resumableRoutes = `
-  - {name: hold, path: /hold, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s}
-  - {name: release, path: /release, in_flight: wait, wait_timeout: 60s, max_response_body: 64MiB, lease: 8s, on_unknown_outcome: release}`
+  - {name: hold, path: /hold, in_flight: wait, in_flight_wait: 60s, max_response_body: 64MiB, lease: 8s}
+  - {name: release, path: /release, in_flight: wait, in_flight_wait: 60s, max_response_body: 64MiB, lease: 8s, on_unknown_outcome: release}`
 )
 
 // twoHalves returns a handler that sends a large response in two halves. Between the halves, the
@@ -185,7 +185,7 @@ func TestStoreFailsMidResponse(t *testing.T) {
 			if !bytes.Equal(got, harness.RandomBody(1, size)) {
 				t.Errorf("store %s: body differs from the upstream's", fault.name)
 			}
-			p.AwaitMetrics(t, map[string]float64{`unrecorded{route="payments"}`: 0})
+			p.AwaitMetrics(t, map[string]float64{`unrecorded_responses{route="payments"}`: 0})
 			if retry := p.SendUntilFinal(t, req); !fault.replays {
 				wantRejectedFor(t, retry, "store write timed out")
 			} else if !bytes.Equal(retry.Body, got) {

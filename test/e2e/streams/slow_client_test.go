@@ -106,7 +106,7 @@ func testSlowClientInOutage(t *testing.T) {
 			defer close(done)
 			wantBody(t, stalled, harness.RandomBody(1, 2*stalledSize))
 		}()
-		p.AwaitMetricAtLeast(t, `unrecorded{route="payments"}`, 1)
+		p.AwaitMetricAtLeast(t, `unrecorded_responses{route="payments"}`, 1)
 		p.AwaitMetricAtLeast(t, `store_failures_total{op="get"}`, 1)
 		srv.Resume()
 		<-done

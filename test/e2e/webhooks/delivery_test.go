@@ -174,7 +174,7 @@ func testLargestEvent(t *testing.T, e *endpoint, ev *event) {
 // SNS treats a 409 as final, so a duplicate that has waited in vain must get a 5xx.
 func TestDuplicateOutlastsItsWait(t *testing.T) {
 	t.Parallel()
-	e := startWith(t, sns, readFile(t, shippedFile)+"defaults: {wait_timeout: 1s}\n")
+	e := startWith(t, sns, readFile(t, shippedFile)+"defaults: {in_flight_wait: 1s}\n")
 	ev, slow := sns.newEvent(), harness.NewGate(t)
 	e.respond(harness.Gated(slow, harness.Text(500, "deadlock")))
 	first := e.SendAsync(ev.next())

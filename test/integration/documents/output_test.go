@@ -21,7 +21,7 @@ var volatile = []struct {
 	{regexp.MustCompile(`\bpay_[a-z0-9]{10}\b`), "PAYMENT"},
 	{regexp.MustCompile(`\b(Content-Length|Retry-After|Retry-After-Ms): \d+`), "$1: N"},
 	{regexp.MustCompile(`"(lease_left_seconds|ttl_left_seconds|size_bytes)": ?[\d.]+`), `"$1":N`},
-	{regexp.MustCompile(`"replica": ?"[^"]*"`), `"replica":"REPLICA"`},
+	{regexp.MustCompile(`"instance": ?"[^"]*"`), `"instance":"INSTANCE"`},
 	{regexp.MustCompile(`\b\d+h\d+m\d+s\b`), "DURATION"},
 	{regexp.MustCompile(`\b[A-Za-z0-9_-]{43}\b`), "HASH"},
 	{regexp.MustCompile(`[ \t\r]+(\n|$)`), "$1"},

@@ -60,7 +60,7 @@ func (s *shop) executions(item string) int {
 func TestFlaskDatabaseRestart(t *testing.T) {
 	t.Parallel()
 	s := startShop(t)
-	_, c := startProxy(t, harness.Config{UpstreamURL: s.url, Upstream: patient, Routes: harness.PaymentsRoute}, "/pay")
+	_, c := startProxy(t, harness.Config{UpstreamURL: s.url, OutageTimeout: patient, Upstream: healthPath, Routes: harness.PaymentsRoute}, "/pay")
 	c.Send(t, 5)
 	c.AwaitHealthPath(t)
 	s.db.Stop()
@@ -77,7 +77,7 @@ func TestSlowHomePageAfterCrash(t *testing.T) {
 	s := startShop(t)
 	// The trial follows after 4 seconds. If probes occupied all workers, it would take more than 12.
 	p, c := startProxy(t, harness.Config{
-		UpstreamURL: s.url, Upstream: "connect_timeout: 11s",
+		UpstreamURL: s.url, OutageTimeout: "11s",
 		Routes: harness.PaymentsRoute + "\n  - {name: crash, path: /crash}",
 	}, "/pay")
 	c.Send(t, 1)

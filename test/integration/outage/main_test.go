@@ -8,8 +8,11 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// patient lets new keys wait for as long as a test needs, and lets no trial request through.
-const patient = "connect_timeout: 5m, health_path: /health"
+// patient lets new keys wait for as long as a test needs.
+const patient = "5m"
+
+// healthPath lets no trial request through.
+const healthPath = "health_path: /health"
 
 // startProxy starts a proxy, and returns a client that sends its operations to the given path. The default store is in memory.
 func startProxy(t *testing.T, c harness.Config, path string) (*harness.Proxy, *Client) {

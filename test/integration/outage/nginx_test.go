@@ -46,7 +46,7 @@ func TestRestartWithManySubdomains(t *testing.T) {
 	const subdomains = 50
 	s := startService(t, created)
 	url, _ := startNginx(t, s.addr)
-	_, c := startProxy(t, harness.Config{UpstreamURL: url, Upstream: patient + ", preserve_host: true", Routes: harness.PaymentsRoute}, "/pay")
+	_, c := startProxy(t, harness.Config{UpstreamURL: url, OutageTimeout: patient, Upstream: healthPath + ", preserve_host: true", Routes: harness.PaymentsRoute}, "/pay")
 	for i := range subdomains {
 		c.Hosts = append(c.Hosts, fmt.Sprintf("customer-%d.shop.example", i))
 	}
@@ -67,7 +67,7 @@ func startPause(t *testing.T, p *harness.Proxy) (endCommand func()) {
 	}
 	// The command creates a file, and exits when the test has removed it.
 	restarting := filepath.Join(t.TempDir(), "restarting")
-	cmd := harness.Command("pause", "--listen", p.Addr, "--for", "5m", "--", "sh", "-c", `touch "$0"; while [ -e "$0" ]; do sleep 0.05; done`, restarting)
+	cmd := harness.Command("pause", "--instance", p.Addr, "--for", "5m", "--", "sh", "-c", `touch "$0"; while [ -e "$0" ]; do sleep 0.05; done`, restarting)
 	pause := testenv.StartProcess(t, cmd, func() error {
 		_, err := os.Stat(restarting)
 		return err

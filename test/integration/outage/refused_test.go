@@ -35,7 +35,7 @@ func TestGatewayRestartsWithService(t *testing.T) {
 	t.Parallel()
 	s, addr := startShop(t), testenv.FreeAddr()
 	nginx := startNginxAt(t, addr, "proxy_pass "+s.url)
-	p, c := startProxy(t, harness.Config{UpstreamURL: "http://" + addr, Upstream: patient, Routes: harness.PaymentsRoute}, "/pay")
+	p, c := startProxy(t, harness.Config{UpstreamURL: "http://" + addr, OutageTimeout: patient, Upstream: healthPath, Routes: harness.PaymentsRoute}, "/pay")
 	c.Hosts = []string{"www.shop.example"}
 	startRefused(t, p, c, addr, func() {
 		nginx.Kill()
@@ -55,7 +55,7 @@ func TestServiceStartsWithErrors(t *testing.T) {
 		t.Run(fmt.Sprint(status), func(t *testing.T) {
 			t.Parallel()
 			s := startService(t, created)
-			p, c := startProxy(t, harness.Config{UpstreamURL: "http://" + s.addr, Upstream: patient, Routes: harness.PaymentsRoute}, "/pay")
+			p, c := startProxy(t, harness.Config{UpstreamURL: "http://" + s.addr, OutageTimeout: patient, Upstream: healthPath, Routes: harness.PaymentsRoute}, "/pay")
 			startRefused(t, p, c, s.addr, s.stop)
 			s.unready.Store(status)
 			s.start(t)
@@ -70,7 +70,7 @@ func TestServiceStartsWithErrors(t *testing.T) {
 func TestProxyKilledWhileRequestsWait(t *testing.T) {
 	t.Parallel()
 	s := startService(t, created)
-	p, c := startProxy(t, harness.Config{Store: harness.RedisStore(t), UpstreamURL: "http://" + s.addr, Upstream: patient, Routes: harness.PaymentsRoute}, "/pay")
+	p, c := startProxy(t, harness.Config{Store: harness.RedisStore(t), UpstreamURL: "http://" + s.addr, OutageTimeout: patient, Upstream: healthPath, Routes: harness.PaymentsRoute}, "/pay")
 	startRefused(t, p, c, s.addr, s.stop)
 	p.Kill()
 	s.start(t)

@@ -73,7 +73,7 @@ func TestStalledClientsDuringPause(t *testing.T) {
 			}
 		}
 		p.AwaitMetricAtLeast(t, `in_flight{route="payments"}`, 20)
-		if exit, _, stderr := harness.Run(t, "pause", "--listen", p.Addr, "--for", "20s", "true"); exit != 0 {
+		if exit, _, stderr := harness.Run(t, "pause", "--instance", p.Addr, "--for", "20s", "true"); exit != 0 {
 			t.Errorf("pause: got exit code %d, want 0: %s", exit, stderr)
 		}
 	})

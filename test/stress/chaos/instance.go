@@ -23,9 +23,9 @@ const (
 	fingerprintWindow = 2 * time.Second
 )
 
-const configuration = `server: {listen: "LISTEN", shutdown_grace: 10s}
+const configuration = `server: {listen: "LISTEN", shutdown_grace: 10s, outage_timeout: OUTAGE_TIMEOUT}
 admin: {listen: "ADMIN", ready_requires_store: true}
-upstream: {url: "PROTOCOL://UPSTREAM", connect_timeout: CONNECT_TIMEOUT, response_timeout: RESPONSE_TIMEOUT}
+upstream: {url: "PROTOCOL://UPSTREAM", response_timeout: RESPONSE_TIMEOUT}
 store: {timeout: STORE_TIMEOUT, SECTION}
 log: {access: false}
 defaults: {identity_header: X-Account, ttl: 24h, lease: LEASE, on_unknown_outcome: POLICY}
@@ -44,7 +44,7 @@ func routes() string {
 	with := func(name inFlight, settings string) string {
 		return strings.NewReplacer("NAME", string(name), "IN_FLIGHT", settings, "RECONCILE", reconcileSettings, "PATIENT", patientLease.String()).Replace(routeKinds)
 	}
-	return with(inFlightDefault, "wait_timeout: 2s") + with(inFlightReject, "in_flight: reject") + with(inFlightWait, "in_flight: wait, wait_timeout: 2s") + "\n"
+	return with(inFlightDefault, "in_flight_wait: 2s") + with(inFlightReject, "in_flight: reject") + with(inFlightWait, "in_flight: wait, in_flight_wait: 2s") + "\n"
 }
 
 // reconcileSettings replaces RECONCILE in routeKinds.
@@ -110,7 +110,7 @@ func (r *run) configuration(p *instance, server string) string {
 	}
 	return strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", p.protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
-		"CONNECT_TIMEOUT", connectTimeout.String(), "WINDOW", fingerprintWindow.String()).
+		"OUTAGE_TIMEOUT", connectTimeout.String(), "WINDOW", fingerprintWindow.String()).
 		Replace(strings.NewReplacer("SECTION", r.section, "ROUTES", routes()).Replace(configuration))
 }
 

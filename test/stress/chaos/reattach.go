@@ -63,7 +63,7 @@ func (r *reattaching) String() string {
 }
 
 // reattachErr fails a long run in which no retry reattached. It sets no ratio, because that would measure the machine:
-// if it is overloaded, many disconnects are stored too late, and many waits outlast wait_timeout.
+// if it is overloaded, many disconnects are stored too late, and many waits outlast in_flight_wait.
 func (v *result) reattachErr() error {
 	const enoughKeys = 20_000 // on an overloaded machine, as few as one key in 2,000 has such a retry
 	if v.only != resend && v.keyCount >= enoughKeys && v.reattaching.reattached == 0 {

@@ -27,15 +27,21 @@ func (c *ConfigFlags) Register(cmd *cobra.Command) {
 // RegisterOverrides registers cmd's flags for overriding individual settings, such as --upstream.
 func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 	c.overrides = map[string]*pflag.Flag{}
-	add := func(path, flag, usage string) {
-		cmd.Flags().String(flag, "", usage)
-		c.overrides[path] = cmd.Flags().Lookup(flag)
-	}
-	add("upstream.url", "upstream", "`URL` of the upstream (upstream.url)")
-	add("server.listen", "listen", "`address` to accept requests on (server.listen, default :8080)")
-	add("admin.listen", "admin-listen", "`address` for health checks and metrics; an empty value disables them (admin.listen, default :9090)")
-	add("log.level", "log-level", "log `level`: debug, info, warn, or error (log.level, default info)")
-	add("log.format", "log-format", "log `format`: json or console (log.format, default console on a terminal, otherwise json)")
+	c.override(cmd, "upstream.url", "upstream", "`URL` of the upstream (upstream.url)")
+	c.override(cmd, "server.listen", "listen", "`address` to accept requests on (server.listen, default :8080)")
+}
+
+// RegisterServeOverrides is like RegisterOverrides, and adds the flags that affect only a running instance.
+func (c *ConfigFlags) RegisterServeOverrides(cmd *cobra.Command) {
+	c.RegisterOverrides(cmd)
+	c.override(cmd, "admin.listen", "admin-listen", "`address` for health checks and metrics; an empty value disables them (admin.listen, default :9090)")
+	c.override(cmd, "log.level", "log-level", "log `level`: debug, info, warn, or error (log.level, default info)")
+	c.override(cmd, "log.format", "log-format", "log `format`: json or console (log.format, default console on a terminal, otherwise json)")
+}
+
+func (c *ConfigFlags) override(cmd *cobra.Command, path, flag, usage string) {
+	cmd.Flags().String(flag, "", usage)
+	c.overrides[path] = cmd.Flags().Lookup(flag)
 }
 
 // Path returns the configuration file named by --config or the environment, or

@@ -5,6 +5,14 @@
 {{- fail (printf "%s: no longer supported; finish the migration with 0.5.0 before you upgrade. See docs/operations/changing-keys.md" $name) -}}
 {{- end -}}
 {{- end -}}
+{{- if (.Values.config.upstream).connect_timeout -}}
+{{- fail "config.upstream.connect_timeout: this setting was removed; use config.server.outage_timeout, which has the same meaning" -}}
+{{- end -}}
+{{- range append (.Values.config.routes | default list) (.Values.config.defaults | default dict) -}}
+{{- if .wait_timeout -}}
+{{- fail "wait_timeout: this setting was removed; use in_flight_wait, which has the same meaning" -}}
+{{- end -}}
+{{- end -}}
 {{- include "idemproxy.checkListeners" . -}}
 {{- include "idemproxy.checkKnown" . -}}
 {{- include "idemproxy.checkContainer" . -}}

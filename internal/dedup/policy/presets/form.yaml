@@ -14,6 +14,6 @@ identity: {on_missing: anonymous}
 
 # The browser shows the response to the last click.
 in_flight: wait
-wait_timeout: 60s
+in_flight_wait: 60s
 record_response: full
 max_request_body: 10MiB
