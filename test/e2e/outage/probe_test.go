@@ -16,14 +16,14 @@ func TestTimeoutStartsProbeOnlyWithHealthPath(t *testing.T) {
 	t.Parallel()
 	freeze := func(t *testing.T, settings string) *service {
 		t.Helper()
-		s := start(t, harness.Config{Routes: with(holdRoute, "response_timeout: 2s"), Upstream: settings})
+		s := start(t, harness.Config{Routes: with(holdRoute, "response_timeout: 2s"), OutageTimeout: patient, Upstream: settings})
 		s.SetProbeHandler(badGateway)
 		s.Send(t, s.newPayment(harness.Gated(harness.NewGate(t), s.pay))).WantRejected(t, 504, "upstream_timeout")
 		return s
 	}
 	t.Run("with health_path", func(t *testing.T) {
 		t.Parallel()
-		s := freeze(t, patient)
+		s := freeze(t, healthPath)
 		s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
 	})
 	t.Run("without health_path", func(t *testing.T) {
@@ -34,8 +34,8 @@ func TestTimeoutStartsProbeOnlyWithHealthPath(t *testing.T) {
 
 func TestWarningIfGatewayAnswersProbe(t *testing.T) {
 	t.Parallel()
-	for _, settings := range []string{"", patient} {
-		s := start(t, harness.Config{Routes: holdRoute, Upstream: settings})
+	for _, settings := range []string{"", healthPath} {
+		s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: settings})
 		s.SetProbeHandler(harness.Text(401, "password required"))
 		s.down.Store(true)
 		harness.Eventually(t, "the warning", func() bool {
@@ -64,7 +64,7 @@ func TestRouteForRootNeedsHealthPath(t *testing.T) {
 	t.Parallel()
 	const hint = "to detect this route's outages, set upstream.health_path"
 	crash := func(settings string) *service {
-		s := start(t, harness.Config{Routes: holdRoute + "\n" + `  - {name: function, path: "/{$}"}`, Upstream: settings})
+		s := start(t, harness.Config{Routes: holdRoute + "\n" + `  - {name: function, path: "/{$}"}`, OutageTimeout: patient, Upstream: settings})
 		req := s.newPayment(s.crash)
 		req.Target = "/"
 		wantFirstError(t, s.Send(t, req))
@@ -74,7 +74,7 @@ func TestRouteForRootNeedsHealthPath(t *testing.T) {
 	s.wantNoProbe(t, "/")
 	s.wantLogged(t, hint, 1)
 
-	s = crash(patient)
+	s = crash(healthPath)
 	s.awaitDown(t)
 	s.wantLogged(t, hint, 0)
 }

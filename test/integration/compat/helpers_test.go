@@ -13,7 +13,7 @@ import (
 
 const sharedRoutes = `
   - {name: payments, path: /pay, identity_header: X-Account, max_response_body: 4MiB}
-  - {name: waiting, path: /wait, in_flight: wait, in_flight_wait: 60s}
+  - {name: waiting, path: /wait, in_flight: wait}
   - {name: webhook, path: /webhook, preset: webhook, key_from: [{json: /id}]}
   - {name: hops, path: /hops/}
   - {name: release, path: /release, on_unknown_outcome: release}

@@ -119,9 +119,9 @@ func (r *run) upstreamFaults() []fault {
 		}}
 	}
 	return append(n.faults(),
-		outage("upstream killed", 0, connectTimeout),
+		outage("upstream killed", 0, outageTimeout),
 		// After four seconds, the proxy lets a new key through to test its probe.
-		outage("upstream down beyond the connect timeout", connectTimeout, 5*time.Second),
+		outage("upstream down beyond the outage timeout", outageTimeout, 5*time.Second),
 		fault{"upstream drained", noEffect, func(context.Context, *instance, *rand.Rand) error {
 			return r.restartUpstream(r.upstream.drain)
 		}})

@@ -18,7 +18,7 @@ import (
 const (
 	lease             = 1500 * time.Millisecond
 	storeTimeout      = time.Second
-	connectTimeout    = 2500 * time.Millisecond // above storeTimeout, so that a claim that times out is repeated
+	outageTimeout     = 2500 * time.Millisecond // above storeTimeout, so that a claim that times out is repeated
 	responseTimeout   = 3 * time.Second
 	fingerprintWindow = 2 * time.Second
 )
@@ -110,7 +110,7 @@ func (r *run) configuration(p *instance, server string) string {
 	}
 	return strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", p.protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
-		"OUTAGE_TIMEOUT", connectTimeout.String(), "WINDOW", fingerprintWindow.String()).
+		"OUTAGE_TIMEOUT", outageTimeout.String(), "WINDOW", fingerprintWindow.String()).
 		Replace(strings.NewReplacer("SECTION", r.section, "ROUTES", routes()).Replace(configuration))
 }
 
