@@ -9,9 +9,10 @@ import (
 	"idemproxy/internal/upstream"
 )
 
-// A wrong health_path would reject every new key after the first failed request, with no end. It is therefore probed
-// right after a host's first success, when it should pass. If it fails then, it is distrusted until it passes. Each host
-// has its own check, because a path can be wrong for only some of them.
+// A wrong health_path never passes, so one failed request would block new keys forever. To catch that mistake, the
+// detector checks the path right after a host's first successful request, when the service is known to work. If the
+// check fails, the path is distrusted until it passes. Each host has its own check, because a path can be right for
+// one host and wrong for another.
 
 // maxCheckedHosts limits the checks, because clients choose the Host.
 const maxCheckedHosts = maxHosts / 2

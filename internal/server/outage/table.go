@@ -10,16 +10,16 @@ import (
 	"idemproxy/internal/upstream"
 )
 
-// Clients choose the Host, so the table of hosts is limited. A host that the service has never served may be
-// made up, and gets only a part of it.
+// Clients choose the Host, so the table of hosts is limited. Hosts on which no request has succeeded may be made up,
+// so together they may fill at most half of the table.
 const (
 	maxHosts         = 256
 	maxUnservedHosts = maxHosts / 2
 	maxHostLength    = 253 + len(":65535") // RFC 1035, section 2.3.4
 )
 
-// A servedSet remembers the target of each host's latest success. It has a fixed size and takes no lock,
-// because every request adds to it. A host may displace another until that one's next success.
+// A servedSet remembers the target of each host's latest successful request. It has a fixed size and takes no lock,
+// because every success updates it. If two hosts hash to the same slot, the set remembers the more recent one.
 type servedSet struct {
 	seed    maphash.Seed
 	targets [1024]atomic.Pointer[upstream.Target]
@@ -62,14 +62,14 @@ func (s *servedSet) nearest(t upstream.Target) upstream.Target {
 
 func (s *servedSet) has(name string) bool { return s.get(name) != nil }
 
-// mayBeGenuine reports whether h is worth an operator's attention, because the service has served it. On a new
-// instance, every host is.
+// mayBeGenuine reports whether a request has succeeded on h, which shows that a client has not made the host up.
+// Other hosts are left out of logs and health conditions. Until the instance's first success, every host qualifies.
 func (d *Detector) mayBeGenuine(h *host) bool {
 	return d.served.has(h.target.Host) || d.served.latest.Load() == nil
 }
 
-// track returns the entry of t's host, which it adds with that target if possible. Otherwise, it returns nil.
-// d.mu must be held.
+// track returns the entry for t's host, and creates it if necessary. It returns nil if the name is too long, or if
+// the table is full and no entry can be evicted. d.mu must be held.
 func (d *Detector) track(t upstream.Target) *host {
 	if h := d.hosts[t.Host]; h != nil || len(t.Host) > maxHostLength {
 		return h
