@@ -35,8 +35,9 @@ func (w *Watcher) CheckRequest(r *http.Request, key policy.Key, op *policy.Opera
 	}
 }
 
-// checkIdentityChange warns if the same key and request recently had another ID. Without a fingerprint, it can't
-// tell a retry from another client's request.
+// checkIdentityChange warns if the same key and request recently arrived under another identity, and so had another
+// ID. It skips requests without a fingerprint, because a retry would then look the same as another client's use of
+// the key.
 func (w *Watcher) checkIdentityChange(r *http.Request, key policy.Key, op *policy.Operation) {
 	if key == "" || op.Fingerprint == (policy.Fingerprint{}) {
 		return
@@ -140,7 +141,8 @@ func (w *Watcher) CheckBypass(op *policy.Operation) {
 	}
 }
 
-// InexactResend reports a request that the upstream deduplicates, but that could not have been resent.
+// InexactResend reports a request whose response repeated the operation ID, but that matched its route leniently.
+// If its outcome had been unknown, it would have been held instead of resent.
 func (w *Watcher) InexactResend() { w.warn(inexactResend) }
 
 // UnmatchedKey reports a request that has a key but matches no route. It logs the method and, unless the Watcher's
