@@ -9,20 +9,24 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// simultaneous is the age of a request up to which a duplicate counts as simultaneous. A later duplicate is taken for
-// the retry of a client that timed out, because a disconnect doesn't always reach the proxy.
+// simultaneous separates concurrent duplicates from retries. A duplicate that arrives within this time of the
+// original request is assumed to be concurrent, like a double click. A later duplicate is assumed to be the retry
+// of a client that timed out. The proxy has to guess, because it doesn't always see the client disconnect.
 const simultaneous = 5 * time.Second
 
-// isUnattended reports whether the client of a running claim has probably stopped waiting. It compares the clocks
-// of two instances, which is harmless, because only the choice between waiting and in_progress depends on it.
+// isUnattended reports whether the client of a running claim has probably stopped waiting.
+//
+// claim.Time may come from another instance's clock. Clock skew is harmless here, because the result only decides
+// whether a duplicate waits or is rejected with in_progress.
 func (l *Ledger) isUnattended(token driver.Token, claim *Record) bool {
 	_, abandoned := l.abandoned.Load(token)
-	_, ending := l.ending.Load(token) // its client has had an answer
+	_, ending := l.ending.Load(token) // the request is over, but its result or rollback has yet to reach the store
 	return claim.clientGone || abandoned || ending || time.Since(claim.Time) > simultaneous
 }
 
-// MarkClientGone notes in the stored claim that its client has disconnected, so that a retry on any instance may
-// take the client's place. It makes one attempt. This instance knows of the disconnect even before that has succeeded.
+// MarkClientGone records that the claim's client has disconnected, so that a retry may wait for the response
+// instead of being rejected as a concurrent duplicate. The mark takes effect on this instance immediately.
+// MarkClientGone then makes one attempt to write the mark to the store, where other instances can see it.
 //
 // MarkClientGone may run concurrently with any other method: it changes neither the lease nor the TTL, and has no
 // effect once the claim has ended.
@@ -35,7 +39,7 @@ func (c *Claim) MarkClientGone() {
 		return
 	}
 	record.clientGone = true
-	// The store's metrics count a failure.
+	// Ignore the error. The mark is only a hint, and the store's metrics already count the failure.
 	_, _, _ = c.ledger.store.Swap(context.Background(), c.op.ID, c.version(driver.Claimed), driver.Entry{Data: record.Encode()})
 }
 

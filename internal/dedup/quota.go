@@ -193,7 +193,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
 // freeSlot stops counting the key against the quota. If the store fails, the key is still
 // counted until its original expiration time.
 func (c *Claim) freeSlot(ctx context.Context) {
-	if c.slot.quota != "" && c.replaces == nil { // a restored unknown outcome keeps its slot
+	if c.slot.quota != "" && c.replaces == nil { // releasing a resend restores the unknown outcome, which keeps the slot
 		_ = c.ledger.quotas.submit(ctx, c.slot.quota, &quotaChange{bucket: c.slot.bucket, remove: true})
 		c.slot = quotaSlot{}
 	}

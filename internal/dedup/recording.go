@@ -110,7 +110,7 @@ func (c *Claim) KeepRecordAlive(ctx context.Context) {
 // Reopen undoes a successful Complete. It is used when a response that was not stored is later cut
 // off. The caller must then end the claim with MarkUnknown.
 func (c *Claim) Reopen(ctx context.Context) error {
-	if err := c.forceExtendAncestors(ctx); err != nil { // Complete has shortened them
+	if err := c.forceExtendAncestors(ctx); err != nil { // Complete has shortened the ancestors' TTL
 		return err
 	}
 	next := c.lease()
@@ -132,9 +132,9 @@ func removeParts(ctx context.Context, s driver.Store, token driver.Token, last i
 	}
 }
 
-// removeUnfinishedParts removes the parts of a recording whose holder may have crashed, so that no
-// record says how many there are. Parts are written in order, so any missing part is past the end.
-// The search doubles its step, because each probe reads a whole part.
+// removeUnfinishedParts removes the parts of a recording that has no final record, for example after a crash. The
+// number of parts is unknown, so it first searches for a missing part. Parts are written in order, so no part
+// follows a missing one. The search tries parts 0, 1, 3, 7, and so on, because each try reads a whole part.
 func removeUnfinishedParts(ctx context.Context, s driver.Store, token driver.Token) {
 	end := 0
 	for ; ; end = 2*end + 1 {
@@ -223,8 +223,9 @@ func (r *PartReader) isDamaged() bool {
 	return !r.Live && r.read.Count >= r.complete.Count && r.read != r.complete
 }
 
-// fetch reads the next part into r.ready. If a live recording does not have it, fetch checks whether
-// the recording has ended. If a complete recording does not have it, fetch invalidates the response.
+// fetch reads the next part into r.ready. If the part is missing from a live recording, it may not have been
+// written yet, so fetch checks whether the recording has ended. If the part is missing from a complete recording,
+// it was lost, so fetch invalidates the response.
 func (r *PartReader) fetch(ctx context.Context) (err error) {
 	r.ready, err = readPart(ctx, replayRetryTime, func() (driver.Entry, error) { return r.load(partID(r.token, r.read.Count+1)) })
 	switch {

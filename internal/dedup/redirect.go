@@ -163,8 +163,8 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *polic
 	last := chain[len(chain)-1]
 	switch {
 	case nextHop(root.ID, last) != id:
-		// A client can receive a redirect before the redirect is recorded, so op may still turn out
-		// to be the next hop.
+		// No recorded redirect leads to op's target. However, a client can receive a redirect before it is recorded. If
+		// the last hop has no recorded response yet, op may turn out to be the next hop, so it must not get key_reuse.
 		switch state := l.stateOf(last); {
 		case state == driver.Recorded, record.Matches(op.Fingerprint):
 			return l.replayRedirect(ctx, op, root, record), nil
@@ -255,9 +255,12 @@ func (c *Claim) forceExtendAncestors(ctx context.Context) error {
 	return nil
 }
 
-// shortenAncestors removes UnknownTTL from the ancestors' TTL once the hop has completed. It ignores store errors,
-// because an ancestor that lives too long does no harm. It must not follow a release, because a retry may already
-// have extended the ancestors for its own claim.
+// shortenAncestors lowers the TTL of a completed hop's ancestors. extendAncestors had added UnknownTTL in case the
+// hop's outcome became unknown, and that time is no longer needed. Store errors are ignored, because an ancestor
+// that lives too long does no harm.
+//
+// Do not call shortenAncestors after a release: a retry may already have claimed the hop and extended the
+// ancestors again.
 func (c *Claim) shortenAncestors(ctx context.Context) {
 	if !c.op.IsHop() || c.op.UnknownTTL == c.op.UndeliveredTTL || c.Lost() {
 		return
@@ -270,8 +273,8 @@ func (c *Claim) shortenAncestors(ctx context.Context) {
 	}
 }
 
-// challengeID returns the ID of the entry that is stored when the upstream rejects credentials on
-// a hop in root's chain.
+// challengeID returns the ID of a challenge: a marker entry which records that the upstream rejected the
+// credentials in scope on a hop of root's chain. See Claim.ReleaseUnauthenticated.
 func challengeID(root driver.Entry, scope policy.ReplayScope) driver.ID {
 	sum := sha256.Sum256(append([]byte(root.Token), scope[:]...))
 	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))

@@ -16,7 +16,7 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 	if err != nil {
 		return driver.Entry{}, err
 	}
-	if claim.Cause == causeRestored { // nothing shows who may receive the response
+	if claim.Cause == causeRestored { // without a fingerprint or replay scope, the response cannot be replayed safely
 		response = response.notStored(causeRestored)
 		response.Status = 200 // see LostResponse
 	}
@@ -26,7 +26,7 @@ func ResolvedEntry(unknown driver.Entry, response *Record) (driver.Entry, error)
 func resolvedEntry(unknown driver.Entry, claim, response *Record) driver.Entry {
 	response.Fingerprint, response.ReplayScope = claim.Fingerprint, claim.ReplayScope
 	response.Route, response.slot = claim.Route, claim.slot
-	ttl := cmp.Or(claim.ttl, unknown.TTL) // never 0, with which a new entry would expire immediately
+	ttl := cmp.Or(claim.ttl, unknown.TTL) // a TTL of 0 would make the new entry expire immediately
 	// Use a new token so that the original holder, if it resumes, cannot mistake this record for
 	// one that it wrote.
 	return driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: ttl, Data: response.Encode()}
@@ -43,7 +43,7 @@ func CleanUp(ctx context.Context, store driver.Store, old, next driver.Entry) {
 	switch {
 	case r.Parts.Count > 0:
 		removeParts(ctx, store, old.Token, r.Parts.Count)
-	case old.State == driver.Claimed: // the holder may still record its response, or else removes the parts itself
+	case old.State == driver.Claimed: // leave the parts to the running request, which will either use or remove them
 	case old.State != driver.Recorded || r.NotStored:
 		removeUnfinishedParts(ctx, store, old.Token)
 	}

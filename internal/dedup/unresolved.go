@@ -11,8 +11,9 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Unresolved is an unknown outcome that a retry may reconcile or resend, as it was when the retry found it.
-// Ledger.Recover and Ledger.Resend take effect only if the entry has not changed since.
+// Unresolved is a snapshot of an unknown outcome that a retry may resolve. The retry either reconciles it, by
+// looking the operation up at the upstream and calling Ledger.Recover, or forwards the request again after calling
+// Ledger.Resend. Neither method overwrites an entry that has changed since the snapshot.
 type Unresolved struct {
 	Reference    string        // from the original request
 	LookupTarget string        // path and query of the lookup; set only for reconciliation
@@ -26,12 +27,14 @@ type Unresolved struct {
 // UnknownFor returns how long the outcome in e has been unknown, by the store's clock. r must be the
 // decoded Data of e.
 func (r *Record) UnknownFor(e driver.Entry) time.Duration {
-	// Whether the outcome was marked or its lease expired, the TTL equaled Operation.UnknownTTL at that moment.
+	// When the outcome became unknown, the entry's TTL was r.hold. That is true both after MarkUnknown and after an
+	// expired lease. The TTL has been counting down since, so the difference is the elapsed time.
 	return max(0, r.hold-e.TTL)
 }
 
-// unresolved returns the unknown outcome in e if op may reconcile or resend it, and nil otherwise. Either
-// runs with op's credentials, so op must repeat the original request on the same route with the same credentials.
+// unresolved returns the unknown outcome in e if op may reconcile or resend it, and nil otherwise. The lookup or
+// resend will use op's credentials, so op must have the same route, fingerprint, and credentials as the original
+// request.
 func unresolved(rule *policy.Rule, op policy.Operation, e driver.Entry) *Unresolved {
 	claim, err := DecodeRecord(e.Data)
 	if err != nil || claim.Cause == causeRestored {
@@ -44,7 +47,8 @@ func unresolved(rule *policy.Rule, op policy.Operation, e driver.Entry) *Unresol
 	ok := rule.OnUnknownOutcome == policy.UnknownResend && u.Evidence != 0
 	if rule.OnUnknownOutcome == policy.UnknownReconcile {
 		u.LookupTarget, ok = rule.LookupTarget(claim.Request, op.Target)
-		// The claim may have been made under a rule that did not notice these problems.
+		// LookupTarget has checked the stored request. Check the retry too, because the claim may have been stored under
+		// an earlier configuration that did not detect a method override or an unreliable reference.
 		ok = ok && op.Request.Method == claim.Request.Method && !op.Request.ReferenceUnreliable
 	}
 	if !ok {
@@ -53,9 +57,12 @@ func unresolved(rule *policy.Rule, op policy.Operation, e driver.Entry) *Unresol
 	return u
 }
 
-// rejectUnknown returns the rejection for op, which found the unknown outcome in e. If a resend can resolve that
-// outcome, a request with a different fingerprint is told to retry, because it may be following a redirect that
-// the resend will record.
+// rejectUnknown returns the rejection for op, which found the unknown outcome in e and cannot resolve it. The
+// rejection is normally final.
+//
+// The rejection is retryable if the original request can be resent and op differs from it only in its fingerprint.
+// In that case, op may be following a redirect that the client received but the proxy never recorded. Once a
+// resend has recorded the redirect, a retry of op can proceed as the next hop.
 func rejectUnknown(rule *policy.Rule, op policy.Operation, e driver.Entry) *rejection.Rejection {
 	claim, err := DecodeRecord(e.Data)
 	if err != nil || claim.Fingerprint == op.Fingerprint || rule.OnUnknownOutcome != policy.UnknownResend {
@@ -69,7 +76,8 @@ func rejectUnknown(rule *policy.Rule, op policy.Operation, e driver.Entry) *reje
 	return r
 }
 
-// Held returns the rejection for the unknown outcome d.Unresolved, given that no retry can resolve it.
+// Held turns the retryable rejection in d into a final outcome_unknown rejection. Call it when no retry will be
+// able to resolve d.Unresolved.
 func (d Decision) Held() Decision {
 	return Decision{Operation: d.Operation, Rejection: outcomeUnknown()}
 }
@@ -92,7 +100,7 @@ func (l *Ledger) Recover(ctx context.Context, rule *policy.Rule, op policy.Opera
 	response = response.reduceFor(rule)
 	next := resolvedEntry(u.entry, u.claim, response)
 	found, swapped, err := l.store.Swap(ctx, op.ID, u.entry.Version(), next)
-	if err == nil && !swapped && found.State == driver.Free { // freed or expired, but the operation did run
+	if err == nil && !swapped && found.State == driver.Free { // the entry is gone, but the operation did run, so record it anyway
 		found, swapped, err = l.store.Swap(ctx, op.ID, driver.Version{}, next)
 	}
 	if err != nil {
@@ -132,8 +140,9 @@ func (l *Ledger) Resend(ctx context.Context, rule *policy.Rule, op policy.Operat
 // Resends reports whether the claim came from Ledger.Resend.
 func (c *Claim) Resends() bool { return c.replaces != nil }
 
-// released returns the entry that replaces the claim if its request is not executed. Normally that frees the
-// key. After a resend it is the original unknown outcome, because the first attempt may still have run.
+// released returns the entry that replaces the claim if its request is not executed. Normally this is a zero
+// Entry, which frees the key. For a resend, it is the original unknown outcome, because the first attempt may have
+// been executed.
 func (c *Claim) released() driver.Entry {
 	if c.replaces == nil {
 		return driver.Entry{}

@@ -120,9 +120,12 @@ func (q *waitQueue) poll(ctx context.Context, c *Claim) (driver.Entry, error) {
 	return found, err
 }
 
-// catchUp advances c.op.Watched to the queue's latest poll. Requests poll in arrival order, so the earlier polls
-// cover all of c's time in the queue. They don't cover the time before c joined, so catchUp does nothing if
-// outwaited is true, which means that a record may have expired unseen by then.
+// catchUp credits c with the polls that other requests made while c was queued, by advancing c.op.Watched to the
+// latest poll. This is safe because requests poll in arrival order, so the requests ahead of c were watching the
+// key for all of that time.
+//
+// outwaited is the result of c.op.Outwaited when c joined the queue. If it is true, c may already have missed a
+// record. Later polls cannot make up for that, so catchUp does nothing.
 func (q *waitQueue) catchUp(c *Claim, outwaited bool) {
 	if !outwaited && q.watched.After(c.op.Watched) {
 		c.op.Watched = q.watched

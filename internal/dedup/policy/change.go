@@ -41,15 +41,16 @@ func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
 	return settings
 }
 
-// hasNewVersion reports whether the next rule deliberately gives r's requests another version. A missing version
-// on another route is more likely an omission.
+// hasNewVersion reports whether the next rule deliberately changes the version of r's requests. If next is a
+// different route and has no version, the operator probably forgot to copy the setting, so the change does not
+// count as deliberate.
 func (r *Rule) hasNewVersion(next *Rule) bool {
 	deliberate := next.Version != "" || r.isSameRoute(next)
 	return r.Version != next.Version && deliberate
 }
 
-// CanPassKeysTo reports whether the next rule would keep r's keys if it had r's key settings. It would not if
-// the keys depend on a name, path, or condition that differs.
+// CanPassKeysTo reports whether copying r's key settings to the next rule would preserve r's key IDs. Copying is
+// not enough if the IDs depend on the route's name, path, or query and header conditions, and next changes those.
 func (r *Rule) CanPassKeysTo(next *Rule) bool {
 	heir := *r
 	heir.Name, heir.Path, heir.Query, heir.Headers = next.Name, next.Path, next.Query, next.Headers
@@ -75,8 +76,9 @@ func (r *Rule) changesKeyHeaders(next *Rule) bool {
 	}
 }
 
-// changesIdentity reports whether a client's identity may differ under next. Either another claim identifies the
-// client, or invalid tokens count as missing, so that a change in verification may make a client anonymous, or vice versa.
+// changesIdentity reports whether a client's identity may differ under next. The usual cause is that a different
+// JWT claim identifies the client. With on_invalid: missing, the verification settings matter too: a client whose
+// token is valid under only one of the two configurations is anonymous under the other.
 func (j *JWT) changesIdentity(next JWT) bool {
 	lenient := j.OnInvalid == InvalidMissing || next.OnInvalid == InvalidMissing
 	next.OnInvalid = j.OnInvalid
@@ -84,8 +86,9 @@ func (j *JWT) changesIdentity(next JWT) bool {
 	return j.Claim != next.Claim || mayBecomeAnonymous
 }
 
-// keepsFrom reports whether next.From gives every client the identity that it has under id. Appending a
-// selector is safe only if the clients that it identifies were rejected until now.
+// keepsFrom reports whether every client keeps its identity when next.From replaces id.From. Normally the lists
+// must be equal. With on_missing: reject, next may also append selectors, because the clients that need those
+// selectors were rejected until now and have no keys.
 func (id Identity) keepsFrom(next Identity) bool {
 	if n := len(id.From); n > 0 && n < len(next.From) && id.OnMissing == IdentityReject {
 		return slices.Equal(id.From, next.From[:n])

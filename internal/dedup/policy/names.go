@@ -6,8 +6,8 @@ import (
 	"unicode"
 )
 
-// FoldHeaderName returns name in lowercase and with hyphens for all punctuation. CGI and similar interfaces
-// cannot tell apart the names that have the same result: PHP reads X.Account as X-Account.
+// FoldHeaderName lowercases name and replaces all punctuation with hyphens. CGI and similar interfaces treat names
+// that fold to the same string as one header. For example, PHP reads X.Account as X-Account.
 func FoldHeaderName(name string) string {
 	return strings.Map(func(c rune) rune {
 		if isOtherPunctuation(c) {

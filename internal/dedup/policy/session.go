@@ -37,8 +37,10 @@ func SplitSetCookie(line string) (name, value string) {
 }
 
 // ReplacesSession reports whether a Set-Cookie line replaces a session cookie of the request.
-// Scripts can't write an HttpOnly cookie, which rules out their analytics cookies. The other
-// conditions rule out guessable ones, such as a locale or a return path.
+//
+// A cookie counts as a session cookie if it is HttpOnly, has "sess" in its name, and has a long value. HttpOnly
+// rules out analytics cookies, which scripts write. The name and length rule out guessable cookies, such as a
+// locale or a return path.
 func ReplacesSession(header Header, line string) bool {
 	const minLength = 16
 	name, value := SplitSetCookie(line)

@@ -14,8 +14,9 @@ import (
 // parse than the rest of the body.
 const maxDisposition = 8 << 10
 
-// maxParsed limits the total size of a multipart form's part headers, and of the values that one
-// selector finds in a body. Both take many times their size in memory, which no limit accounts for.
+// maxParsed limits the total size of a multipart form's part headers, and of the values that one selector finds in
+// a body. Once parsed, both take many times their original size, and the limit on buffered bytes does not count
+// that memory.
 const maxParsed = 1 << 20
 
 // Errors returned by ParseMultipart.
@@ -30,8 +31,9 @@ const (
 	TypeMultipart  = "multipart/form-data"
 )
 
-// FormType returns the request's media type and multipart boundary. Both are empty if Content-Type
-// is missing, repeated, or malformed, or if it is plain JSON, which is too common to parse every time.
+// FormType returns the request's media type and multipart boundary. Both are empty if Content-Type is missing,
+// repeated, or malformed. As a fast path, both are also empty for "application/json", which is common and is never
+// a form.
 func FormType(header textproto.MIMEHeader) (media, boundary string) {
 	values := header.Values("Content-Type")
 	if len(values) != 1 || values[0] == "application/json" {
