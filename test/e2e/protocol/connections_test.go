@@ -102,7 +102,7 @@ func TestRequestsWaitForRestartingUpstream(t *testing.T) {
 		send(harness.Request{Target: "/free"})
 	}
 	send(harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 300_000)})
-	harness.Eventually(t, "buffering the large request", func() bool { return p.Metric(t, "idemproxy_buffered_bytes") >= 300_000 })
+	p.AwaitWaitingFor(t, "upstream", 4)
 	// Waiting requests may use only half of max_buffered_bytes.
 	p.Send(t, harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 300_000)}).WantRejected(t, 502, "upstream_unreachable")
 	up := harness.NewUpstreamOnPort(t, port, harness.Created)
