@@ -31,5 +31,5 @@ if validate >/dev/null; then
 	systemctl try-restart idemproxy.service || true # systemctl reports the error; don't fail the installation
 else
 	echo "idemproxy: the new version rejects the configuration, or could not check it (see above). The old version is still running." >&2
-	echo "Correct the configuration, then run: systemctl restart idemproxy" >&2
+	echo "The service cannot start again until you correct the configuration. Then run: systemctl restart idemproxy" >&2
 fi

@@ -19,7 +19,7 @@ function describe(k) {
     case "free":
       p.append("The store has no entry for this key_hash.");
       break;
-    case in_progress:
+    case "in_progress":
       p.append("Being executed" + by);
       if (when) p.append(", claimed ", when);
       p.append(". Its lease is renewed while the request runs and has " + formatDuration(k.lease_left_seconds || 0) + " left.");

@@ -68,7 +68,7 @@ func (d *Detector) Watch(rule *policy.Rule) *Watcher {
 func (w *Watcher) Current() (all []health.Warning) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for why, seen := range w.seen {
+	for why, seen := range &w.seen {
 		if text := texts[why]; time.Since(seen.last) < retention {
 			all = append(all, health.Warning{
 				Route: w.rule.Name, Reason: text.label, Message: text.message, Hint: text.hint,
