@@ -153,7 +153,7 @@ func start(t *testing.T, s setup) *proxy {
 	}
 	cmd := testenv.Command(suite.binary, "serve", "--config", filepath.Base(p.config))
 	cmd.Dir = dir
-	cmd.Env = append(cmd.Env, "HOSTNAME=replica-1")
+	cmd.Env = append(cmd.Env, "HOSTNAME=instance-1")
 	p.Process = testenv.StartProcess(t, cmd, testenv.Responds(p.admin+"/readyz", http.StatusOK))
 	return p
 }
