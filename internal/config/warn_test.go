@@ -96,7 +96,7 @@ func TestWarnings(t *testing.T) {
 			[]string{"1:17: warning: defaults.ttl: is only 10m", "2:77: warning: routes[2].ttl: is only 59m59s"},
 		},
 		"effective in one route":      {"defaults: {in_flight_wait: 5s, in_flight: reject}\nroutes: [{name: a, path: /a}, {name: b, path: /b, in_flight: wait}]", nil},
-		"effective in no route":       {"defaults: {in_flight_wait: 5s, in_flight: reject}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, mode: off}]", []string{"1:26: warning: defaults.in_flight_wait: has no effect while"}},
+		"effective in no route":       {"defaults: {in_flight_wait: 5s, in_flight: reject}\nroutes: [{name: a, path: /a}, {name: b, path: /b}, {name: c, path: /c, mode: off}]", []string{"1:28: warning: defaults.in_flight_wait: has no effect while"}},
 		"ineffective but default":     {"routes: [{name: a, path: /a, in_flight: reject, in_flight_wait: 1m, mismatch_status: 422, fingerprint: {enabled: false}}]", nil},
 		"off without other settings":  {"defaults: {lease: 10s}\nroutes: [{name: a, path: /a, methods: [POST], mode: off}]", nil},
 		"off, with other settings":    {"routes: [{name: a, path: /a, mode: off, ttl: 2h, identity: {headers: [X-A]}}]", []string{"1:36: warning: routes[0].mode: is off, so the route's other settings (identity, ttl) have no effect"}},

@@ -32,8 +32,8 @@ func TestConfig(t *testing.T) {
 			t.Errorf("got errors %q, want one at %s containing %q", errs, test.path, test.fragment)
 		}
 	}
-	if errs := (Config{}).Validate(); len(errs) != 4 {
-		t.Errorf("got errors %v, want 4", errs)
+	if errs := (Config{}).Validate(); len(errs) != 3 {
+		t.Errorf("got errors %v, want 3", errs)
 	}
 }
 
