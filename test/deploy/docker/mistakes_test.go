@@ -138,6 +138,10 @@ func TestAddingAnIdentity(t *testing.T) {
 	wantExit(t, p.command("curl", "-sS", "-d", "", "-H", "Idempotency-Key: k", p.url+"/payments"), 0, "missing_identity")
 	wantExit(t, p.guideCommand(t, "undefined"), 0, `"code":"invalid_key"`)
 
+	// The guide removes the route in two steps.
+	p.edit(t, kept, `(?s)IDEMPROXY_ROUTES_2_IDENTITY_HEADER.*`, "")
+	run(t, p.apply(t))
+	p.up(t)
 	p.edit(t, kept, `(?s)environment:.*`, "environment: {}")
 	run(t, p.apply(t))
 	p.up(t)
