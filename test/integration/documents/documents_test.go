@@ -84,6 +84,9 @@ var untested = []string{
 	"docs/installation.md: sh untested: it installs files outside the checkout",
 	"docs/installation.md: sh untested: it needs a published release; make test SUITE=rehearsal verifies with a key",
 	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
+	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
+	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
+	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
 	"docs/guides/exactly-once.md: sql untested: the examples run these statements",
 	"docs/guides/exactly-once.md: sh untested: needs a service; make test SUITE=examples runs the script",
 	"docs/guides/reverse-proxies.md: apache untested: TestServerStatusStaysPrivate runs it",
@@ -139,11 +142,11 @@ cat >idemproxy.yaml <<END
 upstream: {url: "http://127.0.0.1:3001"}
 store: {type: file, file: {path: idemproxy.db}}
 control: {listen: "127.0.0.1:9091", token_file: control-token}
-routes: [{name: refunds, path: /payments}]
+routes: [{name: refunds, path: /payments, identity_header: X-Account}]
 END
 idemproxy demo --api 127.0.0.1:3001
 idemproxy serve -c idemproxy.yaml
-curl -s 'http://127.0.0.1:8080/payments?drop=first' -H 'Idempotency-Key: refund-1' -d '{"amount": 1}' | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
+curl -s 'http://127.0.0.1:8080/payments?drop=first' -H 'X-Account: acme' -H 'Idempotency-Key: refund-1' -d '{"amount": 1}' | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
 `,
 	// This script makes Redis lose the payment's key, and retries the payment, so that the page finds a real duplicate.
 	"docs/operations/troubleshooting.md": "mkdir logs" + strings.Replace(redisProxySetup, "serve -c idemproxy.yaml", "serve -c idemproxy.yaml 2>logs/proxy.log", 1) + `
@@ -329,7 +332,7 @@ func checkElsewhere(b block) error {
 		}
 	case "sh":
 		for line := range strings.Lines(strings.ReplaceAll(b.text, "\\\n", " ")) {
-			words := strings.Fields(line)
+			words := strings.Fields(strings.TrimLeft(line, " {"))
 			if len(words) > 0 && words[0] != "#" && !slices.Contains(externalTools, words[0]) && !strings.HasPrefix(strings.TrimSpace(line)+" ", "make image ") {
 				return fmt.Errorf("command %s can be tested here; remove the elsewhere mark", words[0])
 			}
