@@ -142,6 +142,10 @@ func (p pair) wantSameDetails(t *testing.T, query string) {
 		}
 		details[i] = harness.DecodeControl[map[string]any](t, proxy.Call(t, "GET", "/api/keys/"+keys[0].Hash, ""), 200, "")
 		delete(details[i], "ttl_left_seconds")
+		if name, ok := details[i]["replica"]; ok { // the field's name in 0.6.0
+			details[i]["instance"] = name
+			delete(details[i], "replica")
+		}
 	}
 	if !reflect.DeepEqual(details[1], details[0]) {
 		t.Errorf("got key %v, want %v", details[1], details[0])
