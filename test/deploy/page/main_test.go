@@ -117,7 +117,7 @@ const (
 	routes  = `
   - {name: payments, path: /api/payments, identity_header: X-Account, release_statuses: [429], ttl: 24h, lease: 10m, tenant_header: X-Tenant, require_tenant: false}
   - {name: orders, methods: [POST, PUT], path: "/api/orders/{id}", missing_header: pass-through, mode: enforce}
-  - {name: '` + "<img src=x onerror=alert(1)>\"''&lt;]" + `', path: '/api/<b>/{rest...}', mode: observe}`
+  - {name: '` + "<img src=x onerror=alert(1)>\"''&lt;]" + `', path: '/api/&lt;b&gt;/{rest...}', mode: observe}`
 )
 
 // A proxy is a running idemproxy process.

@@ -20,7 +20,7 @@ func sendAllOutcomes(t *testing.T, p *proxy, u *upstream) {
 	p.mustSend(t, 502, "/api/payments", "drop-1", "{}")   // the request fails with an unknown outcome
 	p.mustSend(t, 409, "/api/payments", "drop-1", "{}")
 	p.mustSend(t, 502, "/api/orders/7", "drop-2", "{}")
-	p.mustSend(t, 201, "/api/%3Cb%3E/x", "seen-1", "{}")
+	p.mustSend(t, 201, "/api/&lt;b&gt;/x", "seen-1", "{}")
 	p.sendHanging(t, u, "/api/payments", "hang-1")
 }
 
