@@ -198,7 +198,7 @@ func TestServerLoading(t *testing.T) {
 		must(t, server.Client().Set(t.Context(), "ballast:"+strconv.Itoa(i), make([]byte, 4096), 0).Err())
 	}
 	must(t, server.Client().Save(t.Context()).Err())
-	server.Restart("--key-load-delay", "20000")
+	server.BeginRestart("--key-load-delay", "20000")
 	wantNotApplied(t, tryClaim(t.Context(), s))
 	must(t, server.Client().ConfigSet(t.Context(), "key-load-delay", "0").Err())
 	testenv.Eventually(t, "a claim after loading", func() bool { return tryClaim(t.Context(), s) == nil })

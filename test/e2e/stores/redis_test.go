@@ -21,7 +21,7 @@ func TestRedisIsLoading(t *testing.T) {
 	server.Do("eval", "for i = 1, 6000 do redis.call('set', 'ballast' .. i, string.rep('x', 1024)) end return 1", 0)
 	server.Do("save")
 	server.Kill()
-	server.Restart("--key-load-delay", "20000") // loading takes two minutes unless the test removes the delay
+	server.BeginRestart("--key-load-delay", "20000") // loading takes two minutes unless the test removes the delay
 	p.Send(t, next).WantRejected(t, 503, "store_unavailable")
 	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 	p.AwaitStoreOutage()

@@ -1,6 +1,7 @@
 package testenv
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 	"net"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -75,7 +77,12 @@ func (s *Redis) URL() string { return "redis://" + s.Addr() }
 
 // Start starts a stopped server. The extra arguments apply to this run only. Start returns as soon
 // as the server replies, even if the server is still loading its data.
-func (s *Redis) Start(args ...string) error { return s.start(slices.Concat(s.argv, args), s.ping) }
+func (s *Redis) Start(args ...string) error {
+	return s.start(slices.Concat(s.argv, args), func() error {
+		_, err := s.ping()
+		return err
+	})
+}
 
 // Kill simulates a crash. It does nothing if the server isn't running.
 func (s *Redis) Kill() { s.stop(syscall.SIGKILL) }
@@ -89,18 +96,17 @@ func (s *Redis) Close() {
 	_ = os.RemoveAll(s.dir)
 }
 
-// ping returns nil if the server sends any reply, including a LOADING error. It doesn't use
+// ping returns the server's reply to PING, which may be an error such as -LOADING. It doesn't use
 // go-redis, which stops dialing for a second after repeated failures.
-func (s *Redis) ping() error {
+func (s *Redis) ping() (string, error) {
 	conn, err := net.DialTimeout("tcp", s.Addr(), time.Second)
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(time.Second))
 	_, _ = io.WriteString(conn, "PING\r\n")
-	_, err = conn.Read(make([]byte, 1))
-	return err
+	return bufio.NewReader(conn).ReadString('\n')
 }
 
 // RedisServer wraps a Redis server for use by a single test.
@@ -154,9 +160,19 @@ func (s *RedisServer) Do(args ...any) any {
 	return reply
 }
 
-// Restart stops the server if it is running and starts it again with its saved data. The
+// Restart stops the server if it is running, starts it again, and waits until it has loaded its saved data. The
 // extra arguments also apply to later restarts.
 func (s *RedisServer) Restart(args ...string) {
+	s.t.Helper()
+	s.BeginRestart(args...)
+	Eventually(s.t, "Redis to load its data", func() bool {
+		reply, err := s.ping()
+		return err == nil && !strings.HasPrefix(reply, "-LOADING")
+	})
+}
+
+// BeginRestart is like Restart, but returns while the server may still be loading its data.
+func (s *RedisServer) BeginRestart(args ...string) {
 	s.t.Helper()
 	s.Stop()
 	s.argv = append(s.argv, args...)
