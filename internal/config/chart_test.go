@@ -23,9 +23,6 @@ func TestChartSchema(t *testing.T) {
 	own := toJSONValue(t, newSchema(t)).(map[string]any)
 	delete(own, "$schema")
 	delete(own, "title")
-	for section := range removedSettings { // the chart ignores an empty one, and has its own error for any other
-		own["properties"].(map[string]any)[section] = map[string]any{"deprecated": true, "type": []string{"object", "null"}}
-	}
 	for path := range renamedSettings { // the chart's own error names the successor
 		sections := []string{"properties.defaults", "properties.routes.items"}
 		if section, name, nested := strings.Cut(path, "."); nested {

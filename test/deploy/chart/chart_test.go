@@ -283,38 +283,6 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 	}
 }
 
-// TestRemovedMigration checks that the empty values of 0.5.0, which `helm upgrade --reuse-values` carries over,
-// have no effect, and that an unfinished migration stops the upgrade.
-func TestRemovedMigration(t *testing.T) {
-	template := func(values string) (string, error) {
-		return helm("template", "release", chartDir, "-f", baseValues, "-f", file(t, values))
-	}
-	want, err := template(`{}`)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, values := range []string{
-		`migrate: {to: {}, from: {}}`,
-		`migrate: {to: null}`,
-		`migrate: null`,
-		`config: {migrate: {to: "", from: ""}}`,
-		`config: {migrate: {}}`,
-	} {
-		if got, err := template(values); err != nil || got != want {
-			t.Errorf("%s: got the error %v or different manifests, want no effect", values, err)
-		}
-	}
-	for _, values := range []string{
-		`migrate: {to: {store: {type: postgres}}, from: {}}`,
-		`{mode: sidecar, existingConfigMap: mine, migrate: {from: {routes: []}}}`,
-		`config: {migrate: {to: new.yaml}}`,
-	} {
-		if _, err := template(values); err == nil || !strings.Contains(err.Error(), "finish the migration with 0.5.0") {
-			t.Errorf("%s: got %v, want advice to finish the migration", values, err)
-		}
-	}
-}
-
 // The examples' preStop.sleep hooks need Kubernetes 1.30.
 func TestOldClusterIsRejected(t *testing.T) {
 	if _, err := helm("template", "release", chartDir, "-f", baseValues, "--kube-version", "1.29.9"); err == nil || !strings.Contains(err.Error(), "1.30") {

@@ -282,7 +282,7 @@ func ownStoreFile(t *testing.T) []string {
 	return []string{"IDEMPROXY_STORE_FILE_PATH=" + filepath.Join(t.TempDir(), "keys.db")}
 }
 
-// An upgrade replaces the package's file unless it has been edited. The keys that 0.5.0's file made must stay valid.
+// An upgrade replaces the package's file unless it has been edited. The keys of a plain catch-all route must stay valid.
 func TestPackagedConfigKeepsKeysAndNamesUnknownOutcomes(t *testing.T) {
 	t.Parallel()
 	up, path := harness.NewUpstream(t, harness.Created), filepath.Join(t.TempDir(), "keys.db")

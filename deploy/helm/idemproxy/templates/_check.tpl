@@ -1,10 +1,5 @@
 {{/* Validates the values, and rejects any that would let an operation execute twice. */}}
 {{- define "idemproxy.check" -}}
-{{- range $name, $value := dict "migrate" .Values.migrate "config.migrate" .Values.config.migrate -}}
-{{- if or ($value).to ($value).from -}}
-{{- fail (printf "%s: no longer supported; finish the migration with 0.5.0 before you upgrade. See docs/operations/changing-keys.md" $name) -}}
-{{- end -}}
-{{- end -}}
 {{- if (.Values.config.upstream).connect_timeout -}}
 {{- fail "config.upstream.connect_timeout: this setting was removed; use config.server.outage_timeout, which has the same meaning" -}}
 {{- end -}}

@@ -1,6 +1,6 @@
 {{/* The configuration file: .Values.config with the chart's defaults applied. */}}
 {{- define "idemproxy.config" -}}
-{{- $config := omit (deepCopy .Values.config) "migrate" -}}
+{{- $config := deepCopy .Values.config -}}
 {{- $server := default (dict) $config.server -}}
 {{- if not (hasKey $server "drain_delay") -}}
 {{- $_ := set $server "drain_delay" (ternary "0s" "5s" (eq (include "idemproxy.native" .) "true")) -}}
