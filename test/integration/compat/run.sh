@@ -2,7 +2,7 @@
 # Builds version 0.6.0 from the git history, and runs test/integration/compat against it and bin/idemproxy.
 # Arguments are passed to go test. Run it with `make test SUITE=compat`.
 #
-# A checkout without that history skips the test, even if CI=true.
+# A checkout without that history skips the test, or fails it if CI=true.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -12,10 +12,11 @@ export TEST_PROGRAM=$PWD/bin/idemproxy TEST_OLD_PROGRAM=$PWD/.cache/compat/idemp
 if [ ! -x "$TEST_OLD_PROGRAM" ]; then
 	if ! error=$(git cat-file -e "$commit^{tree}" 2>&1); then
 		cat >&2 <<-END
-			compat: SKIPPED. Compatibility with 0.6.0 was not tested.
+			compat: Compatibility with 0.6.0 was NOT TESTED.
 			This checkout lacks commit ${commit:0:8}, from which 0.6.0 is built ($error).
 			In a shallow clone, run "git fetch --unshallow". For an exported tree, use a clone instead.
 		END
+		[ "${CI:-}" != true ] || exit 1
 		exit 0
 	fi
 	source=$PWD/.cache/compat/source
