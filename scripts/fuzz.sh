@@ -26,6 +26,6 @@ targets=$(grep -rHo '^func Fuzz[A-Za-z0-9]*' --include='*_test.go' internal | se
 
 # Instrument only this module. go test -fuzz would instrument every dependency too, which takes minutes.
 for package in $(cut -d ' ' -f 1 <<<"$targets" | uniq); do
-	go test -c -vet=off -gcflags 'idemproxy/...=-d=libfuzzer' -o ".cache/fuzz/$package/test" "./$package"
+	go test -c -vet=off -gcflags "$(go list -m)/...=-d=libfuzzer" -o ".cache/fuzz/$package/test" "./$package"
 done
 xargs -P 2 -L 1 bash -euo pipefail -c 'fuzz "$@"' fuzz "$1" <<<"$targets"

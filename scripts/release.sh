@@ -43,13 +43,15 @@ check_release() {
 	[ "$VERSION" = "$actual" ] || fail "VERSION is $VERSION, but this checkout has version $actual"
 	[[ $REPOSITORY =~ ^[^/]+(/[a-z0-9._-]+)+$ ]] ||
 		fail "set REPOSITORY to the image's name, in lowercase and without a tag, such as ghcr.io/acme/idemproxy (got '$REPOSITORY')"
+	[[ $REPOSITORY != ghcr.io/* ]] || grep -qF "image: $REPOSITORY:$VERSION" deploy/kubernetes/example/sidecar-patch.yaml ||
+		fail "the manifests don't name $REPOSITORY:$VERSION; run scripts/prepare-release.sh with this repository's address before you tag a commit"
 }
 
 # build_chart packages a copy of the chart whose default image is the released one.
 build_chart() {
 	rm -rf dist/chart
 	cp -R deploy/helm/idemproxy dist/chart
-	sed "s|^  repository: idemproxy\$|  repository: $REPOSITORY|" deploy/helm/idemproxy/values.yaml >dist/chart/values.yaml
+	sed "s|^  repository: .*|  repository: $REPOSITORY|" deploy/helm/idemproxy/values.yaml >dist/chart/values.yaml
 	helm package dist/chart --destination $out
 	checksums
 }

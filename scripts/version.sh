@@ -1,10 +1,10 @@
 #!/bin/sh
 # Prints the version of this checkout, in Semantic Versioning syntax:
 #
-#   0.6.0                  the commit is tagged v0.6.0
-#   0.6.0+1a2b3c4d         any other commit
-#   0.6.0+1a2b3c4d.dirty   there are uncommitted changes
-#   0.6.0+unknown          this is not a git checkout
+#   1.2.3                  the commit is tagged v1.2.3
+#   1.2.3+1a2b3c4d         any other commit
+#   1.2.3+1a2b3c4d.dirty   there are uncommitted changes
+#   1.2.3+unknown          this is not a git checkout
 set -eu
 cd "$(dirname "$0")/.."
 

@@ -72,7 +72,7 @@ func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 	defer api.Close()
 
 	cfg, token := demoConfig(freeAddress(ctx, listen), "http://"+upstream.Addr().String()), rand.Text()
-	err = daemon.Run(ctx, cfg, version, token, stderr, func(addr, controlAddr net.Addr) {
+	err = daemon.Run(ctx, cfg, buildVersion(), token, stderr, func(addr, controlAddr net.Addr) {
 		// Every visitor gets the token. The control listener is on loopback and has only sample data.
 		mux.Handle("GET /status", http.RedirectHandler("http://"+controlAddr.String()+"/#token="+token, http.StatusFound))
 		if cfg.Server.Listen != listen {

@@ -1,4 +1,4 @@
-# Your service, one proxy, and one durable Redis. `make image` builds idemproxy:local.
+# Your service, one proxy, and one durable Redis.
 #
 #   docker compose -f deploy/docker/compose.yaml up
 #   curl -i http://127.0.0.1:8080/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
@@ -19,7 +19,7 @@ services:
 
   proxy:
     image: idemproxy:local
-    pull_policy: never # remove this line if you use a registry
+    pull_policy: never # `make image` builds it; remove this line if you use a registry
     environment:
       IDEMPROXY_UPSTREAM_URL: http://app:3000
       IDEMPROXY_STORE_TYPE: redis

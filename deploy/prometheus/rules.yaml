@@ -1,7 +1,7 @@
 # Prometheus alerts for idemproxy. Load this file with rule_files, or let the Helm chart create a PrometheusRule (metrics.rules).
-# Each alert describes the problem, its impact on clients, and the first step. `runbook` is the page in this repository
-# with the full procedure. To turn these into links, substitute the URL at which you host that page:
-#   sed -i 's|runbook: docs/operations/troubleshooting.md|runbook_url: https://wiki.example.com/idemproxy/operations.md|' rules.yaml
+# Each alert describes the problem, its impact on clients, and the first step. Its runbook has the full procedure.
+# To link to your own copy of that page, substitute its URL:
+#   sed -i 's|runbook.*troubleshooting.md|runbook_url: https://wiki.example.com/idemproxy/operations.md|' rules.yaml
 # The thresholds assume steady traffic; tune them for your service.
 #
 # An alert describes a service, which is identified by the labels namespace (if present) and job. Only IdemproxyInstanceDown

@@ -35,7 +35,7 @@ func TestRemovedSettingsAreListed(t *testing.T) {
 		}
 		_, err := config.Load(config.Sources{Text: documentWith(path)})
 		if err == nil || !strings.Contains(err.Error(), setting+": this setting was removed") {
-			t.Errorf("add %q to internal/config/removed.go; got the error: %v", setting, err)
+			t.Errorf("add %q to internal/config/renamed.go; got the error: %v", setting, err)
 		}
 	}
 }

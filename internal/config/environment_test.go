@@ -35,7 +35,7 @@ func TestEnvironmentVariables(t *testing.T) {
 		if suggestion != "" {
 			want += "did you mean " + suggestion + "? "
 		}
-		if got := loadWithEnv(t, entry); got != want+"see docs/reference/configuration.md" {
+		if got := loadWithEnv(t, entry); !strings.HasPrefix(got, want+"see ") || !strings.HasSuffix(got, "docs/reference/configuration.md") {
 			t.Errorf("%s\ngot  %s\nwant %s…", entry, got, want)
 		}
 	}

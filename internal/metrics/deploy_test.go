@@ -71,8 +71,9 @@ func TestAlertsHaveRunbooks(t *testing.T) {
 		if a.For == "" || a.Annotations["summary"] == "" || !regexp.MustCompile(`(?i)clients.* First `).MatchString(a.Annotations["description"]) {
 			t.Errorf("%s needs a for duration, a summary, and a description with the client impact and a first step", a.Alert)
 		}
-		if anchor, ok := strings.CutPrefix(a.Annotations["runbook"], "docs/operations/troubleshooting.md#"); !ok || !anchors[anchor] {
-			t.Errorf("%s: docs/operations/troubleshooting.md has no heading for %q", a.Alert, a.Annotations["runbook"])
+		runbook := a.Annotations["runbook"] + a.Annotations["runbook_url"] // a URL once the project has an address
+		if _, anchor, _ := strings.Cut(runbook, "docs/operations/troubleshooting.md#"); !anchors[anchor] {
+			t.Errorf("%s: docs/operations/troubleshooting.md has no heading for %q", a.Alert, runbook)
 		}
 		if !strings.Contains(page, "`"+a.Alert+"`") {
 			t.Errorf("the first table of docs/operations/troubleshooting.md lacks %s", a.Alert)

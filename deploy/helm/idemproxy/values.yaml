@@ -17,7 +17,7 @@ global: {}
 image:
   # -- Registry, prepended to the repository
   registry: ""
-  # -- Image repository. A released chart defaults to its release's image. With the chart from a checkout, use your own
+  # -- Image repository
   repository: idemproxy
   # -- Image tag. Defaults to the chart's appVersion
   tag: ""

@@ -145,7 +145,7 @@ func TestShippedValuesAreStrict(t *testing.T) {
 	for name, extract := range map[string]*regexp.Regexp{
 		"deploy/helm/idemproxy/values.yaml":     regexp.MustCompile(`(?s)(.+)`),
 		"deploy/helm/examples/shop/values.yaml": regexp.MustCompile(`(?ms)^idemproxy:\n(.+)`),
-		"deploy/helm/idemproxy/README.md":       regexp.MustCompile(`(?ms)^(image: \{.*?\n)EOF`),
+		"deploy/helm/idemproxy/README.md":       regexp.MustCompile(`(?s)<<'EOF'\n(.*?\n)EOF`),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -31,7 +31,7 @@ spec:
         - {name: tmp, emptyDir: {}}
       containers:
         - name: idemproxy
-          image: registry.example.com/idemproxy:0.6.0
+          image: registry.example.com/idemproxy:1.2.3
           args: [serve, --log-level=debug]
           env: [{name: IDEMPROXY_CONFIG}, {name: POD_NAME, value: mine, valueFrom: null}, {name: GOMEMLIMIT, value: 100MiB}]
           envFrom: [{configMapRef: {name: env}}]

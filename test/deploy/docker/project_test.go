@@ -158,7 +158,7 @@ func (p *project) useShop(t *testing.T) {
 	t.Helper()
 	p.provider = newProvider(t)
 	p.edit(t, "config/idemproxy.yaml", `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
-	p.edit(t, p.files[0], `(?m)^  app:\n    image: .*\n    pull_policy: .*\n    command: .*\n    healthcheck: .*\n`,
+	p.edit(t, p.files[0], `(?m)^  app:\n    image: .*\n(?:    pull_policy: .*\n)?    command: .*\n    healthcheck: .*\n`,
 		fmt.Sprintf("  app:\n    image: shop:1\n    environment: {LISTEN: \":3000\", BOOT_DELAY: 5s, PROVIDER_URL: %q}\n", p.provider.URL))
 }
 

@@ -222,7 +222,7 @@ func (n *namespace) shopEnv(listen string, extra ...string) string {
 // withShop replaces the sample API in a shipped manifest with the test application.
 func (n *namespace) withShop(manifest string, extraEnv ...string) string {
 	n.t.Helper()
-	sample := regexp.MustCompile(`image: idemproxy:\S+ # the sample API.*\n( *)args: \[demo, --api=(.*?)\]`).FindStringSubmatch(manifest)
+	sample := regexp.MustCompile(`image: \S+ # the sample API.*\n( *)args: \[demo, --api=(.*?)\]`).FindStringSubmatch(manifest)
 	if sample == nil {
 		n.t.Fatal("the manifest has no container with the sample API")
 	}

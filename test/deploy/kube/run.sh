@@ -32,7 +32,7 @@ mkdir "$work"/{images,crds,shop,redis}
 make --no-print-directory build
 cp -R deploy/image "$work/idemproxy"
 cp bin/idemproxy "$work/idemproxy/"
-test/deploy/rigs/cluster/image.sh "$work/images/idemproxy.tar" "idemproxy:$(sed -n 's/^appVersion: //p' deploy/helm/idemproxy/Chart.yaml)" "$work/idemproxy" \
+test/deploy/rigs/cluster/image.sh "$work/images/idemproxy.tar" "$(sed -n 's/^ *image: //p' deploy/kubernetes/example/sidecar-patch.yaml)" "$work/idemproxy" \
 	'{"User": "65532:65532", "Env": ["IDEMPROXY_CONFIG=/etc/idemproxy/idemproxy.yaml"], "Entrypoint": ["/idemproxy"], "Cmd": ["serve"]}'
 for program in /usr/bin/redis-server /usr/bin/redis-cli; do
 	# shellcheck disable=SC2046 # one argument per library

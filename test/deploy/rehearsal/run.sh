@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
 # Rehearses a release: make test SUITE=rehearsal
 #
-# Tags a copy of the working tree and runs `make release` against a local registry that requires TLS
-# and a password. Then verifies every checksum and signature, and installs and runs the artifacts
-# for this machine's architecture. Everything runs in the sandbox of test/deploy/rigs/with-docker.sh.
+# Runs scripts/prepare-release.sh on a copy of the working tree, checks the result, and installs it with `go install`.
+# Then runs `make release` against a local registry that requires TLS and a password, verifies every checksum and
+# signature, and installs and runs the artifacts for this machine's architecture. That second part runs in the sandbox
+# of test/deploy/rigs/with-docker.sh, which has no outside network, and in which the local registry is named ghcr.io.
 #
 # A real release signs without a key. That needs Sigstore's services, so this test uses a key.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
-[ -n "${SANDBOX:-}" ] || exec scripts/services.sh release scripts/release-tools.sh test/deploy/rigs/with-docker.sh test/deploy/rehearsal/run.sh
 trap 'echo "rehearsal: line $LINENO failed: $BASH_COMMAND" >&2' ERR
 
-version=$(scripts/version.sh) version=${version%%+*} arch=$(go env GOARCH)
-registry=192.0.2.1:5000 # the sandbox's own address; some clients don't use TLS on loopback
-repository=$registry/acme/idemproxy
+# The address has capital letters, which images and module proxies don't allow, and a name other than the program's.
+address=Example-Org/retry-proxy version=1.99.0-rc.1 arch=$(go env GOARCH)
+module=github.com/$address registry=ghcr.io repository=ghcr.io/example-org/retry-proxy
 
 fail() { echo "rehearsal: $*" >&2; exit 1; }
 
@@ -29,8 +29,40 @@ rejects() {
 	! output=$("${@:2}" 2>&1) && [[ $output == *"$1"* ]] || fail "${*:2}: want a failure and '$1', got: $output"
 }
 
+commit() { git add --all && git -c user.name=test -c user.email=test@localhost commit --quiet --message "$1"; }
+
+# prepare_source creates the release's commit in $SOURCE, and changes to that directory.
+prepare_source() {
+	mkdir -p "$SOURCE/.cache" .cache/conda
+	git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --no-same-owner -C "$SOURCE"
+	ln -s "$PWD/.cache/conda" "$SOURCE/.cache/"
+	cd "$SOURCE"
+	export GIT_CONFIG_GLOBAL=/dev/null
+	grep -qx '## Unreleased' CHANGELOG.md || sed -i '0,/^## [0-9]/s//## Unreleased\n\n&/' CHANGELOG.md
+	git init --quiet
+	commit copy
+	expect "git tag v$version" scripts/prepare-release.sh $address $version
+	commit release
+}
+
+# install_module DIRECTORY installs the program in DIRECTORY, from a module proxy that serves the current commit. The
+# module cache provides the dependencies, and doesn't get the example module.
+install_module() {
+	local versions
+	versions=$1/proxy/$(sed 's/[A-Z]/!\l&/g' <<<$module)/@v # see https://go.dev/ref/mod#goproxy-protocol
+	mkdir -p "$versions"
+	echo "v$version" >"$versions/list"
+	echo "{\"Version\": \"v$version\"}" >"$versions/v$version.info"
+	cp go.mod "$versions/v$version.mod"
+	git archive --prefix "$module@v$version/" --output "$versions/v$version.zip" HEAD . :!tools :!test/deploy # without the other modules
+	env GOPROXY="file://$1/proxy,file://$(go env GOMODCACHE)/cache/download" GOSUMDB=off GOMODCACHE="$1/modules" GOBIN="$1" GOTOOLCHAIN=local \
+		CGO_ENABLED=0 "$(go env GOROOT)/bin/go" -C "$1" install -trimpath -modcacherw "$module/cmd/idemproxy@v$version"
+}
+
 start_registry() {
-	openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=registry -addext subjectAltName=IP:${registry%:*} \
+	local ip=192.0.2.1 # the sandbox's own address; some clients don't use TLS on loopback
+	echo "$ip $registry" >>/etc/hosts
+	openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=registry -addext subjectAltName=DNS:$registry \
 		-keyout tls.key -out tls.crt 2>/dev/null
 	export SSL_CERT_FILE=$PWD/tls.crt
 	install -D tls.crt /etc/docker/certs.d/$registry/ca.crt
@@ -38,7 +70,7 @@ start_registry() {
 	cat >registry.yaml <<-END
 		version: 0.1
 		storage: {filesystem: {rootdirectory: $PWD/registry}}
-		http: {addr: "$registry", tls: {certificate: tls.crt, key: tls.key}}
+		http: {addr: "$ip:443", tls: {certificate: tls.crt, key: tls.key}}
 		auth: {htpasswd: {realm: test, path: htpasswd}}
 	END
 	docker-registry serve registry.yaml >registry.log 2>&1 &
@@ -62,19 +94,33 @@ check_binary() {
 	wait $demo
 }
 
+if [ -z "${SANDBOX:-}" ]; then
+	work=$(mktemp -d)
+	trap 'rm -rf "$work"' EXIT
+	export SOURCE=$work/source
+	(
+		echo 'rehearsal: preparing and checking the source'
+		prepare_source
+		make --no-print-directory lint
+		CGO_ENABLED=0 go test -trimpath -vet=off -short ./...
+		for suite in release chart compose; do make --no-print-directory test SUITE=$suite ARGS=; done
+		install_module "$work"
+	)
+	scripts/services.sh release scripts/release-tools.sh test/deploy/rigs/with-docker.sh test/deploy/rehearsal/run.sh
+	echo "rehearsal passed in ${SECONDS}s"
+	exit
+fi
+
 ARCHITECTURES='amd64 arm64' test/deploy/rigs/standins.sh golang
-mkdir -p "$SANDBOX/source/.cache"
-git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --no-same-owner -C "$SANDBOX/source"
-ln -s "$PWD/.cache/conda" "$SANDBOX/source/.cache/"
 cd "$SANDBOX"
+ln -s "$SOURCE" source
+check_binary "$SOURCE/../idemproxy"
+rejects "see https://$module/blob/v$version/docs/reference/configuration.md" env IDEMPROXY_TYPO=1 "$SOURCE/../idemproxy" serve
 start_registry
 export COSIGN_PASSWORD='' GIT_CONFIG_GLOBAL=/dev/null HELM_CACHE_HOME=$SANDBOX/helm HELM_CONFIG_HOME=$SANDBOX/helm
 cosign generate-key-pair 2>/dev/null
 
 echo 'rehearsal: publishing'
-git -C source init --quiet
-git -C source add --all
-git -C source -c user.name=test -c user.email=test@localhost commit --quiet --message release
 release() { make --no-print-directory -C source release "$@"; }
 rejects "has version $version+$(git -C source rev-parse HEAD | cut -c -8);" release REPOSITORY=$repository
 git -C source tag "v$version"
@@ -83,6 +129,7 @@ rejects '.dirty; commit all changes' release REPOSITORY=$repository
 rm source/untracked
 rejects 'VERSION is 9.9.9' release REPOSITORY=$repository VERSION=9.9.9
 rejects 'set REPOSITORY' release REPOSITORY=$repository:latest
+rejects 'run scripts/prepare-release.sh' release REPOSITORY=$registry/another/name
 COSIGN_KEY=$PWD/cosign.key COSIGN_USE_SIGNING_CONFIG=false COSIGN_TLOG_UPLOAD=false expect 'release: pushed' release REPOSITORY=$repository
 
 echo 'rehearsal: checking the files'
@@ -106,6 +153,8 @@ for platform in amd64 arm64; do
 	cmp image-$platform "idemproxy_${version}_linux_$platform/idemproxy"
 	docker image rm --force "$repository:$version" >/dev/null
 done
+manifests=("idemproxy_${version}_linux_$arch"/deploy/kubernetes/example/{sidecar-patch,shop}.yaml source/deploy/docker/{,legacy/}compose.yaml)
+for manifest in "${manifests[@]}"; do expect "image: $repository:$version" cat "$manifest"; done
 expect "idemproxy $version (" docker run --rm "$repository:$version" version
 expect "$repository" cosign verify "${verify[@]}" "$repository/charts/idemproxy:$version"
 expect "$repository:$version" helm template "oci://$repository/charts/idemproxy" --version "$version" \
@@ -128,4 +177,3 @@ rpm=(rpm --dbpath "$SANDBOX/rpm" --nodeps) # Debian's packages are not in the RP
 check_package
 "${rpm[@]}" --erase idemproxy
 [ ! -e /usr/bin/idemproxy ] || fail 'rpm did not remove the binary'
-echo "rehearsal passed in ${SECONDS}s"

@@ -9,6 +9,8 @@ import (
 	"testing"
 )
 
+const commit = "git add --all; git -c user.name=test -c user.email=test@localhost commit --quiet --allow-empty --message test"
+
 // output runs a shell command in dir and returns what it prints.
 func output(t *testing.T, dir, command string) string {
 	t.Helper()
@@ -29,17 +31,17 @@ func releaseVersion(t *testing.T) string {
 }
 
 func TestFilesNameTheReleaseVersion(t *testing.T) {
-	const image = `idemproxy:(\d[\w.-]*)`
+	const image = `(?:idemproxy|ghcr\.io/[\w./-]+):(\d+\.[\w.-]*)`
 	want := releaseVersion(t)
 	for name, pattern := range map[string]string{
 		"CHANGELOG.md":                                 `(?s)\A.*?\n## (\d\S*) - \d{4}-\d\d-\d\d\n`, // the newest section
 		"deploy/helm/idemproxy/Chart.yaml":             `(?m)^(?:appV|v)ersion: (\S+)`,
-		"deploy/helm/idemproxy/README.md.gotmpl":       `tag: (\d[\w.-]*)`,
+		"deploy/helm/idemproxy/README.md.gotmpl":       `(?:tag:|--version) (\d[\w.-]*)`,
 		"deploy/helm/examples/shop/values.yaml":        `tag: (\d[\w.-]*)`,
 		"deploy/kubernetes/example/sidecar-patch.yaml": image,
 		"deploy/kubernetes/example/shop.yaml":          image,
 		"docs/guides/kubernetes.md":                    image,
-		"docs/installation.md":                         `(?:idemproxy[_:]|NAME:|tags/v)(\d[\d.]*(?:-rc[\d.]*)?)`,
+		"docs/installation.md":                         `(\d+\.\d+\.\d+(?:-[a-z]+\.\d+)?)`,
 		"test/deploy/kube/adoption_test.go":            image,
 	} {
 		text, err := os.ReadFile(filepath.Join(root, name))
@@ -59,7 +61,6 @@ func TestFilesNameTheReleaseVersion(t *testing.T) {
 }
 
 func TestVersionScript(t *testing.T) {
-	const commit = "git add --all; git -c user.name=test -c user.email=test@localhost commit --quiet --allow-empty --message test"
 	release, parent := releaseVersion(t), t.TempDir()
 	dir := filepath.Join(parent, "source")
 	output(t, root, "mkdir '"+dir+"'; tar -c scripts/version.sh cmd/idemproxy/version.go | tar -x --no-same-owner -C '"+dir+"'")

@@ -64,7 +64,7 @@ func Build(ctx context.Context, binary string, flags ...string) (err error) {
 
 // Repository returns the repository's root directory, also when called from the test/deploy module.
 func Repository() (string, error) {
-	out, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "idemproxy").Output()
+	out, err := exec.Command("go", "list", "-find", "-f", "{{.Module.Dir}}", "idemproxy/test/support/testenv").Output()
 	if err != nil {
 		return "", fmt.Errorf("find the repository: %w", err)
 	}

@@ -13,7 +13,7 @@ metadata:
 spec:
   {{- $rules := $.Files.Get "files/rules.yaml" }}
   {{- with .runbookURL }}
-  {{- $rules = replace "runbook: docs/operations/troubleshooting.md" (print "runbook_url: " .) $rules }}
+  {{- $rules = regexReplaceAllLiteral "runbook.*troubleshooting.md" $rules (print "runbook_url: " .) }}
   {{- end }}
   {{- $rules | fromYaml | toYaml | nindent 2 }}
 {{- end }}
