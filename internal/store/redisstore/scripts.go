@@ -93,11 +93,13 @@ end
 const luaSwap = `
 local function found(left, v) return {left, #v > 65536 and string.sub(v, 1, 40) or v, #v} end
 local seen, next, ttl, value = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
-local function written() -- follows the entry's write, so maxmemory can't reject SADD
+-- This follows the entry's write, so maxmemory can't reject SADD. Capturing variables would allocate on every run.
+local function written(key, next)
   local index = KEYS[2]
   if index and redis.pcall('PTTL', index) ~= -2 then
     local finished = next == '' or string.sub(next, 4, 4) == 'r'
-    if type(redis.pcall(finished and 'SREM' or 'SADD', index, key)) == 'table' then redis.pcall('DEL', index) end
+    local r = redis.pcall(finished and 'SREM' or 'SADD', index, key)
+    if r ~= 1 and r ~= 0 then redis.pcall('DEL', index) end
   end
   return 1
 end
@@ -106,14 +108,14 @@ if not v then
   if next == '' then return 1 end
   if seen ~= '' then return 0 end
   local r = redis.pcall('SET', key, value, 'PX', ttl)
-  return r.err and fail(r) or written()
+  return r.err and fail(r) or written(key, next)
 end
 if type(v) == 'table' then return fail(v) end
 
 local version = #v >= 40 and string.sub(v, 1, 26)
 if version ~= seen then
   local left = redis.call('PTTL', key)
-  local leaseEnded = string.sub(seen, 4, 4) == 'u' and version == 'id2c' .. string.sub(seen, 5)
+  local leaseEnded = seen ~= '' and string.sub(seen, 4, 4) == 'u' and version == 'id2c' .. string.sub(seen, 5)
     and left <= tonumber(string.sub(v, 27, 40))
   if not leaseEnded then
     if version ~= next then return found(left, v) end
@@ -123,7 +125,7 @@ end
 
 if next == '' then
   local r = redis.pcall('DEL', key)
-  return type(r) == 'table' and fail(r) or written()
+  return type(r) == 'table' and fail(r) or written(key, next)
 end
 if ARGV[5] then
   local left, lease, margin = redis.call('PTTL', key), tonumber(ARGV[5]), 0
@@ -144,7 +146,7 @@ if r.err and string.find(r.err, 'OOM', 1, true) then
   redis.call('PEXPIRE', key, ttl)
   r = redis.pcall('SET', key, value, 'PX', ttl)
 end
-return r.err and fail(r) or written()
+return r.err and fail(r) or written(key, next)
 `
 
 // luaTouch performs a write that is replicated but changes nothing. It returns the entry's version,
