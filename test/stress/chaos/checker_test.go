@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 )
@@ -37,6 +38,23 @@ func TestDocsHaveRowsForEachStore(t *testing.T) {
 	for _, s := range storages() {
 		if err := (&result{options: options{storage: s}}).write(); err != nil {
 			t.Error(err)
+		}
+	}
+}
+
+func TestSafeStoresMatchTheREADME(t *testing.T) {
+	readme, err := os.ReadFile("README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	safe, err := storagesNamed("safe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range storages() {
+		got := slices.ContainsFunc(safe, func(other storage) bool { return other.name == s.name })
+		if want := !strings.Contains(string(readme), "`"+s.name+"` (unsafe)"); got != want {
+			t.Errorf("-store safe includes %s: got %t, want %t", s.name, got, want)
 		}
 	}
 }

@@ -29,7 +29,7 @@ import (
 
 const defaultStores = "memory,file,redis,postgres,redis-resend"
 
-const soakFlags = "-store all -time 5m -keys 100000 -faults 500 -write"
+const soakFlags = "-store safe -time 5m -keys 100000 -faults 500 -write"
 
 // maxRuns limits the number of concurrent runs.
 const maxRuns = 5
@@ -50,7 +50,7 @@ func command(ctx context.Context, args []string) error {
 	}
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	names := flags.String("store", defaultStores, "comma-separated stores to test, or all; five run concurrently (see test/stress/chaos/README.md)")
+	names := flags.String("store", defaultStores, "comma-separated stores to test, or safe, or all; five run concurrently (see test/stress/chaos/README.md)")
 	flags.DurationVar(&o.time, "time", 2*time.Minute, "how long clients send new keys on each store")
 	flags.IntVar(&o.keys, "keys", 0, "minimum number of keys for each store; extends -time")
 	flags.IntVar(&o.faults, "faults", 0, "minimum number of faults for each store; extends -time")
@@ -96,11 +96,15 @@ func command(ctx context.Context, args []string) error {
 	return o.runAll(ctx, stores, *write)
 }
 
-// storagesNamed returns the store configurations named in a comma-separated list.
+// storagesNamed returns the store configurations named in a comma-separated list. The list "all" selects
+// every configuration, and "safe" those that guarantee at-most-once execution.
 func storagesNamed(list string) (named []storage, err error) {
 	all := storages()
-	if list == "all" {
+	switch list {
+	case "all":
 		return all, nil
+	case "safe":
+		return slices.DeleteFunc(all, func(s storage) bool { return !s.atMostOnce() }), nil
 	}
 	var names []string
 	for _, s := range all {
