@@ -37,6 +37,7 @@ type bench struct {
 	dir       string   // temporary directory for all files
 	self      string   // path of this executable
 	program   string   // path of the idemproxy binary
+	version   string   // version of that binary
 	upstream  string   // address of the upstream
 	direct    *subject // the upstream without a proxy
 	processes []*process
@@ -56,6 +57,9 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	if b.self, err = os.Executable(); err != nil {
+		return err
+	}
+	if b.version, err = testenv.SourceVersion(); err != nil {
 		return err
 	}
 	b.program = filepath.Join(b.dir, "idemproxy")

@@ -36,7 +36,7 @@ func (f *fleet) resultTable() string {
 	t.add("", "Connections at the peak", formatCount(p.peak))
 	t.add("", fmt.Sprintf("Connections %.0f s later, under the same load", f.window.Seconds()), formatCount(p.after))
 	return t.format("Fleet", "Measurement", "Result") +
-		fmt.Sprintf("\nMeasured on %s. All processes share %d CPUs.\n", time.Now().Format(time.DateOnly), runtime.NumCPU()) + f.caveat()
+		fmt.Sprintf("\nThe fleet and the index were measured on %s with idemproxy %s. All processes share %d CPUs.\n", time.Now().Format(time.DateOnly), f.version, runtime.NumCPU()) + f.caveat()
 }
 
 func (f *fleet) indexTable() string {

@@ -105,8 +105,8 @@ func (b *bench) summaryTable() string {
 		return ""
 	}
 	return t.format("Proxy", "Added latency, p50", "Added latency, p99", "Max. requests/s", "Max. replays/s") +
-		fmt.Sprintf("\nLatency is measured at %s requests/s, and throughput with %d clients. Clients, upstream, proxy, and store share %d CPUs.\n",
-			formatCount(pacedRate), clients, runtime.NumCPU())
+		fmt.Sprintf("\nLatency is measured at %s requests/s, and throughput with %d clients. Clients, upstream, proxy, and store share %d CPUs.\nMeasured with idemproxy %s.\n",
+			formatCount(pacedRate), clients, runtime.NumCPU(), b.version)
 }
 
 func (b *bench) latencyTable() string {

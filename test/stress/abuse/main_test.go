@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
 )
 
 const (
@@ -284,7 +285,7 @@ func (p *payer) send(client *http.Client, key string) (status int, detail string
 	return res.StatusCode, string(body)
 }
 
-// A table is a generated Markdown table, which is followed by a blank line and the comment end.
+// A table is a generated Markdown table, which is followed by a paragraph that names the version, and the comment end.
 type table struct{ file, end string }
 
 var (
@@ -293,23 +294,34 @@ var (
 	capacityTable = table{"../../../docs/reference/limits.md", "<!-- end of the capacity results of the abuse suite -->"}
 )
 
+// sourceVersion is read once, so that a commit during the run doesn't change it.
+var sourceVersion = sync.OnceValues(testenv.SourceVersion)
+
 // writeRow adds or replaces the row that starts with description, if the test has passed with -write.
 func (tb table) writeRow(t *testing.T, description, figures string) {
 	t.Helper()
 	if !*write || t.Failed() {
 		return
 	}
+	version, err := sourceVersion()
+	if err != nil {
+		t.Fatal(err)
+	}
 	text, err := os.ReadFile(tb.file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	lines, start := strings.Split(string(text), "\n"), "| "+description+" | "
+	const label = "Last updated with idemproxy "
+	caption := slices.Index(lines, tb.end) - 2
+	if caption < 1 || !strings.HasPrefix(lines[caption], label) {
+		t.Fatalf("%s lacks the line %s, or the paragraph %q above it", tb.file, tb.end, label+"VERSION.")
+	}
+	lines[caption] = label + version + "."
 	if i := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, start) }); i >= 0 {
 		lines[i] = start + figures + " |"
-	} else if i := slices.Index(lines, tb.end); i > 0 {
-		lines = slices.Insert(lines, i-1, start+figures+" |")
 	} else {
-		t.Fatalf("%s lacks the line %s", tb.file, tb.end)
+		lines = slices.Insert(lines, caption-1, start+figures+" |")
 	}
 	if err := os.WriteFile(tb.file, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
 		t.Fatal(err)

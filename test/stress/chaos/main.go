@@ -89,6 +89,9 @@ func command(ctx context.Context, args []string) error {
 	if *selftest {
 		return o.selftest(ctx, dir, *filter)
 	}
+	if o.version, err = testenv.SourceVersion(); err != nil {
+		return err
+	}
 	o.program = filepath.Join(dir, "idemproxy")
 	if err := testenv.Build(ctx, o.program); err != nil {
 		return err

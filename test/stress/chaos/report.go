@@ -11,7 +11,8 @@ import (
 // summarized lists the configurations in the summary table of docs/concepts/guarantees.md.
 var summarized = []string{"postgres", "redis", "redis-sentinel", "file", "redis-failover-resend", "redis-failover"}
 
-// write updates this store's rows in the documentation's tables.
+// write updates this store's rows in the documentation's tables. Each row ends with its version,
+// because a run leaves the rows of other stores unchanged.
 func (v *result) write() error {
 	found := []any{v.keyCount, v.faultCount}
 	for _, n := range v.found[:mishandled] { // no configuration tolerates a mishandled or dropped key, so they have no columns
@@ -32,7 +33,7 @@ func (v *result) write() error {
 		rows = append(rows, row{"test/stress/chaos/README.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown + r.abandoned}})
 	}
 	for _, t := range rows {
-		if err := setRow(t.page, t.table, v.name, t.cells); err != nil {
+		if err := setRow(t.page, t.table, v.name, append(t.cells, v.version)); err != nil {
 			return err
 		}
 	}

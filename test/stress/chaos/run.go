@@ -23,6 +23,7 @@ type options struct {
 	keys, faults int
 	seed         uint64
 	program      string
+	version      string // of program
 	clients      int
 	storeFault   string // if set, only the store faults whose names contain this text are injected
 }
