@@ -31,8 +31,10 @@ archives:
       - configs/*.yaml
       - configs/*.html
       - configs/like
+      - deploy/docker
+      - deploy/entrypoint
       - deploy/grafana
-      - deploy/helm/idemproxy
+      - deploy/helm
       - deploy/kubernetes
       - deploy/prometheus/rules.yaml
       - deploy/systemd/*.service

@@ -6,6 +6,7 @@
 #
 # See docs/development/releasing.md.
 set -euo pipefail
+unset CDPATH
 cd "$(dirname "$0")/.."
 export LC_ALL=C
 
@@ -15,7 +16,7 @@ fail() { echo "prepare-release: $*" >&2; exit 2; }
 # edit PROGRAM PATHSPEC... runs a Perl program on the whole text of each tracked file. The program can use the
 # exported variables below. This script and the files saved from earlier versions are never edited.
 edit() {
-	git grep -Ilz '' -- "${@:2}" :!scripts/prepare-release.sh ':!*/testdata/[0-9].*' ':!*/previous-schema.json' |
+	git grep --no-color -Ilz '' -- "${@:2}" :!scripts/prepare-release.sh ':!*/testdata/[0-9].*' ':!*/previous-schema.json' |
 		xargs -0 perl -0777 -i -MEnv=module,image,version,old_module,old_image,old_version,today -pe "$1"
 }
 
@@ -23,7 +24,7 @@ check_arguments() {
 	local number='(0|[1-9][0-9]*)' word='[A-Za-z0-9]+'
 	[[ $version =~ ^$number\.$number\.$number(-[a-z]+\.$number)?$ ]] || fail "\"$version\" is not a version such as 1.2.3 or 1.2.3-rc.1; $usage"
 	[[ $version == [01].* ]] || fail "version $version needs a module path that ends in /v${version%%.*}, which this script doesn't set"
-	[ $# = 1 ] || [[ $1 =~ ^$word(-$word)*/$word([._-]$word)*$ && $1 != *.git ]] || fail "\"$1\" is not a GitHub repository's OWNER/NAME; $usage"
+	[ $# = 1 ] || [[ $1 =~ ^$word(-$word)*/$word(([._]|__|-+)$word)*$ && $1 != *.git ]] || fail "\"$1\" is not a GitHub repository's OWNER/NAME; $usage"
 }
 
 check_tree() {
@@ -61,13 +62,13 @@ set_version() {
 	edit 's{^(appV|v)ersion: \K.*}{$version}gm' deploy/helm/idemproxy/Chart.yaml
 	edit 's{^## \K(Unreleased|\d.*)$}{$version - $today}m' CHANGELOG.md
 	edit 's{\Q$old_version\E}{$version}g' docs/installation.md
-	edit 's{(\Q$image\E(:|, tag: )|idemproxy(\@v| --version )|\Q$module\E/blob/v)\K\Q$old_version\E}{$version}g' . :!CHANGELOG.md
+	edit 's{(\Q$image\E(:|, tag: )|idemproxy(\@v| --version )|\Q$module\E/blob/v)\K\Q$old_version\E}{$version}g' . :!CHANGELOG.md :!docs/installation.md
 }
 
 # link_pages turns the paths of pages into URLs, in everything that users read outside the repository.
 link_pages() {
 	edit 's{^\s*//.*(*SKIP)(*FAIL)|(?<=[ ("])(?=docs/[\w/-]+\.md)}{https://$module/blob/v$version/}gm' cmd internal configs deploy ':!*_test.go' ':!*schema.json'
-	edit 's{\]\(\K(\.\./){3}(?=docs/)}{https://$module/blob/v$version/}g' deploy/helm/idemproxy/README.md{,.gotmpl}
+	edit 's{\]\(\K(\.\./){3}}{https://$module/blob/v$version/}g' deploy/helm/idemproxy/README.md{,.gotmpl}
 }
 
 print_steps() {
@@ -105,7 +106,7 @@ export module image version old_module old_image old_version today
 check_arguments "$@"
 check_tree
 
-trap 'git checkout --quiet -- . && echo "prepare-release: a step failed, so all files were restored" >&2' EXIT
+trap 'trap "" HUP INT TERM; git checkout --quiet -- . && echo "prepare-release: a step failed, so all files were restored" >&2' EXIT
 case $old_module in
 "$module") ;;
 idemproxy) set_first_address ;;

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/spf13/cobra"
+
 	"idemproxy/cmd/idemproxy/internal/cli"
 )
 

@@ -36,7 +36,10 @@ func TestPreparedTreeNamesOnlyPublishedArtifacts(t *testing.T) {
 func TestLaterReleasesEqualFirstOne(t *testing.T) {
 	direct, gradual := checkout(t), checkout(t)
 	output(t, direct, prepare+"Some-Org/proxy 1.101.0; "+commit)
-	for _, step := range []string{prepare + "first-owner/idemproxy 1.100.0-rc.1", prepare + "Some-Org/proxy 1.100.0", addUnreleased, prepare + "1.101.0"} {
+	for _, step := range []string{
+		prepare + "1.100.0", prepare + "first-owner/idemproxy 1.100.0-rc.1", prepare + "1.100.0-rc.2", prepare + "Some-Org/proxy 1.100.0",
+		addUnreleased, prepare + "1.101.0",
+	} {
 		output(t, gradual, step+"; "+commit)
 	}
 	if diff := output(t, gradual, "git fetch --quiet '"+direct+"'; git diff FETCH_HEAD -- :!CHANGELOG.md"); diff != "" {

@@ -41,7 +41,7 @@ func TestFilesNameTheReleaseVersion(t *testing.T) {
 		"deploy/kubernetes/example/sidecar-patch.yaml": image,
 		"deploy/kubernetes/example/shop.yaml":          image,
 		"docs/guides/kubernetes.md":                    image,
-		"docs/installation.md":                         `(\d+\.\d+\.\d+(?:-[a-z]+\.\d+)?)`,
+		"docs/installation.md":                         `(\d+\.\d+\.\d+(?:-[a-z]+\.\d+)*)`,
 		"test/deploy/kube/adoption_test.go":            image,
 	} {
 		text, err := os.ReadFile(filepath.Join(root, name))
