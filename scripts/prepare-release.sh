@@ -43,7 +43,7 @@ check_tree() {
 
 set_first_address() {
 	edit 's{"idemproxy/(?=(bench|cmd|internal|test)/|")}{"$module/}g' '*.go'
-	edit 's{^(module|require|replace) \Kidemproxy\b}{$module}gm' '*go.mod'
+	edit 's{^(module |replace |\t)\Kidemproxy\b}{$module}gm' '*go.mod'
 	# A document marks each notice that nothing is published, and holds the replacement in a comment.
 	edit 's{<!-- until published -->\n.*?<!-- once published(?:: nothing -->\n\n|\n(.*?)-->\n)}{$1}gs' '*.md' '*.gotmpl'
 	edit 's{github\.com/OWNER/NAME}{$module}g;
@@ -112,6 +112,7 @@ case $old_module in
 idemproxy) set_first_address ;;
 *) change_address ;;
 esac
+edit 's{^require \(\n\K[^)]*}{join "", sort split /^/, $&}me' test/deploy/go.mod # as go mod tidy would
 set_version
 [ "$module" = idemproxy ] || link_pages
 trap - EXIT
