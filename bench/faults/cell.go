@@ -70,7 +70,9 @@ type cell struct {
 	socket                    *os.File // the subject's listener, if the fault needs one that outlives it
 	store                     *testenv.Redis
 	storeLink, clientLink     *testenv.Shim // from idemproxy to its store, and from the client to the subject
+	tap                       *testenv.Shim // behind clientLink, where it sees the responses that are dropped
 	client                    *client
+	responses                 responseLog
 
 	operations []operation // by number
 	crashes    []span      // from each SIGKILL to the exit of the process
@@ -91,13 +93,18 @@ func (c *cell) start(ctx context.Context) (err error) {
 		return err
 	}
 	if c.fault.losesResponses {
-		c.clientLink = testenv.NewShim("127.0.0.1:0", addr)
+		c.tap = testenv.NewShim("127.0.0.1:0", addr)
+		c.tap.OnReply = c.responses.addRaw
+		if err := c.tap.Listen(); err != nil {
+			return err
+		}
+		c.clientLink = testenv.NewShim("127.0.0.1:0", c.tap.Addr())
 		if err := c.clientLink.Listen(); err != nil {
 			return err
 		}
 		addr = c.clientLink.Addr()
 	}
-	c.client = &client{library: c.library, addr: addr, timeout: defaultTimeout, transport: &http.Transport{}}
+	c.client = &client{library: c.library, addr: addr, timeout: defaultTimeout, transport: &http.Transport{}, responses: &c.responses}
 	// This payment is not counted. It also gives a resend route its evidence that the service deduplicates.
 	if !c.client.payAgain(ctx, -1, false, patience) {
 		return fmt.Errorf("make a first payment:%s", c.client.pay(ctx, -1, false).history())
@@ -216,7 +223,7 @@ func (c *cell) stop() {
 			p.Kill()
 		}
 	}
-	for _, link := range []*testenv.Shim{c.storeLink, c.clientLink} {
+	for _, link := range []*testenv.Shim{c.storeLink, c.clientLink, c.tap} {
 		if link != nil {
 			link.Close()
 		}
@@ -259,9 +266,9 @@ func (c *cell) load(ctx context.Context, began time.Time, n int) {
 
 func (c *cell) slow(number int) bool { return c.fault.slowRequests && number%oneIn == 0 }
 
-// retryLater repeats every operation behind idemproxy with its key, so that a forgotten key shows as a duplicate.
-// An operation that a crash interrupted stays in progress until its lease expires. Unless awaitLease is true,
-// such an operation is repeated only once.
+// retryLater repeats every operation behind idemproxy with its key, so that a forgotten key shows as a duplicate
+// or as a different response. An operation that a crash interrupted stays in progress until its lease expires.
+// Unless awaitLease is true, such an operation is repeated only once.
 func (c *cell) retryLater(ctx context.Context, awaitLease bool) {
 	if c.subject.proxy != idemproxy {
 		return
@@ -270,15 +277,15 @@ func (c *cell) retryLater(ctx context.Context, awaitLease bool) {
 	defer wg.Wait()
 	for number := range c.operations {
 		o := &c.operations[number]
-		if o.err == nil {
-			c.client.pay(ctx, number, c.slow(number))
+		if o.err == nil && c.client.pay(ctx, number, c.slow(number)).err == nil {
+			o.succeededLater = true
 			continue
 		}
 		limit := patience
-		if !awaitLease && o.inFlight(c.crashes) {
+		if !awaitLease && o.err != nil && o.inFlight(c.crashes) {
 			limit = 0
 		}
-		wg.Go(func() { o.recovered = c.client.payAgain(ctx, number, c.slow(number), limit) })
+		wg.Go(func() { o.succeededLater = c.client.payAgain(ctx, number, c.slow(number), limit) })
 		sleep(ctx, interval)
 	}
 }

@@ -1,11 +1,17 @@
 package main
 
 import (
+	"bufio"
+	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
+	"sync"
 	"time"
 )
 
@@ -22,9 +28,9 @@ type attempt struct {
 
 // An operation is one call of the library, which sends the same key with each attempt.
 type operation struct {
-	attempts  []attempt
-	err       error // set if the library gave up
-	recovered bool  // the library gave up, but a later call with the same key succeeded
+	attempts       []attempt
+	err            error // set if the library gave up
+	succeededLater bool  // a later call with the same key succeeded
 }
 
 // final reports whether the last response was a replay or had X-Should-Retry: false.
@@ -36,13 +42,14 @@ type client struct {
 	addr      string
 	timeout   time.Duration // of each attempt
 	transport http.RoundTripper
+	responses *responseLog
 }
 
 func key(number int) string { return fmt.Sprint("payment-", number) }
 
 // pay calls the library once. If slow is true, the service delays its first response.
 func (c *client) pay(ctx context.Context, number int, slow bool) operation {
-	r := &recorder{next: c.transport}
+	r := &recorder{next: c.transport, number: number, responses: c.responses}
 	form := url.Values{"number": {strconv.Itoa(number)}, "slow": {strconv.FormatBool(slow)}}
 	err := c.library.post(ctx, &http.Client{Transport: r, Timeout: c.timeout}, "http://"+c.addr, key(number), form)
 	return operation{attempts: r.attempts, err: err}
@@ -64,8 +71,10 @@ func (c *client) payAgain(ctx context.Context, number int, slow bool, patience t
 
 // A recorder observes the attempts of one operation, without changing them.
 type recorder struct {
-	next     http.RoundTripper
-	attempts []attempt
+	next      http.RoundTripper
+	number    int
+	responses *responseLog
+	attempts  []attempt
 }
 
 // RoundTrip implements http.RoundTripper.
@@ -73,6 +82,9 @@ func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 	a := attempt{sent: time.Now()}
 	res, err := r.next.RoundTrip(req)
 	a.ended = time.Now()
+	if err == nil {
+		res.Body = &observedBody{ReadCloser: res.Body, complete: func(body []byte) { r.responses.add(r.number, res.StatusCode, body) }}
+	}
 	if err != nil {
 		a.response = err.Error()
 	} else {
@@ -82,6 +94,58 @@ func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	r.attempts = append(r.attempts, a)
 	return res, err
+}
+
+// An observedBody calls complete when it has been read to its end.
+type observedBody struct {
+	io.ReadCloser
+	data     []byte
+	complete func([]byte)
+}
+
+// Read implements io.Reader.
+func (b *observedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.data = append(b.data, p[:n]...)
+	if err == io.EOF {
+		b.complete(b.data)
+	}
+	return n, err
+}
+
+// A responseLog collects the distinct successful responses of each operation. It is safe for concurrent use.
+type responseLog struct {
+	mu       sync.Mutex
+	byNumber map[int][]string
+}
+
+func (l *responseLog) add(number, status int, body []byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.byNumber == nil {
+		l.byNumber = map[int][]string{}
+	}
+	if text := fmt.Sprintf("%d %s", status, body); status < http.StatusBadRequest && !slices.Contains(l.byNumber[number], text) {
+		l.byNumber[number] = append(l.byNumber[number], text)
+	}
+}
+
+// addRaw is a shim's OnReply callback. It adds the response in data, unless that response is incomplete.
+func (l *responseLog) addRaw(data []byte) (relay bool) {
+	if res, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(data)), nil); err == nil {
+		var payment struct{ Number int }
+		if body, err := io.ReadAll(res.Body); err == nil && json.Unmarshal(body, &payment) == nil {
+			l.add(payment.Number, res.StatusCode, body)
+		}
+	}
+	return true
+}
+
+// get returns the status and body of an operation's distinct responses, in the order of their arrival.
+func (l *responseLog) get(number int) []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.byNumber[number]
 }
 
 // sleep reports whether d has passed before ctx was done.

@@ -2,8 +2,12 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -57,12 +61,12 @@ func TestServiceRejectsEarlyAndExcessRequests(t *testing.T) {
 func TestCount(t *testing.T) {
 	at := time.UnixMilli
 	failure := func(sent, ended int64, recovered bool) operation {
-		return operation{attempts: []attempt{{sent: at(sent), ended: at(ended), final: true}}, err: errors.New("gave up"), recovered: recovered}
+		return operation{attempts: []attempt{{sent: at(sent), ended: at(ended), final: true}}, err: errors.New("gave up"), succeededLater: recovered}
 	}
 	rejected := failure(105, 120, true)
 	rejected.attempts[0].final = false
 	// The crash is at 100, and this operation gets the first error at 110.
-	retried := operation{attempts: []attempt{{sent: at(50), ended: at(110)}, {sent: at(600), ended: at(650), succeeded: true}}}
+	retried := operation{attempts: []attempt{{sent: at(50), ended: at(110)}, {sent: at(600), ended: at(650), succeeded: true}}, succeededLater: true}
 	serviceCrash := fault{}
 	proxyCrash := fault{failsClosed: true}
 	type counts struct{ duplicated, failed, inFlight, unrecovered, committed int }
@@ -122,5 +126,104 @@ func TestVerdict(t *testing.T) {
 				t.Errorf("%+v: got %s, want %s", r, got, want)
 			}
 		}
+	}
+}
+
+func TestRepeatedResponseMustEqualFirst(t *testing.T) {
+	const first, other = `{"number":0,"receipt":"a"}`, `{"number":0,"receipt":"b"}`
+	for _, l := range []*library{stripeGo, azcore} {
+		for _, test := range []struct {
+			name       string
+			dropped    string // the body of a response that the client did not receive
+			status     int
+			body, want string
+		}{
+			{"same", first, 201, first, ""},
+			{"other body", "", 201, other, "different responses"},
+			{"other status", "", 200, first, "different responses"},
+			{"other dropped body", other, 201, first, "different responses"},
+			{"rejected", "", 409, `{"error":{}}`, "failed when it was repeated"},
+		} {
+			t.Run(l.name+"/"+test.name, func(t *testing.T) {
+				var repeated atomic.Bool
+				server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+					status, body := 201, first
+					if repeated.Swap(true) {
+						status, body = test.status, test.body
+					}
+					w.Header().Set("X-Should-Retry", "false")
+					w.Header().Set("Stripe-Should-Retry", "false")
+					w.WriteHeader(status)
+					fmt.Fprint(w, body)
+				}))
+				defer server.Close()
+				c := &cell{subject: holding, library: l}
+				c.client = &client{library: l, addr: server.Listener.Addr().String(), transport: server.Client().Transport, responses: &c.responses}
+				c.responses.addRaw([]byte("HTTP/1.1 201 Created\r\n\r\n" + test.dropped))
+				c.load(t.Context(), time.Now(), 1)
+				c.retryLater(t.Context(), true)
+				wantError(t, c.count(map[int]int{0: 1}, nil).violations, test.want)
+			})
+		}
+	}
+}
+
+func TestReportFailsAndKeepsPages(t *testing.T) {
+	const database, kill, slow = "Database restarts", "`kill -9` of the proxy", "Service starts slowly"
+	full, short := options{rounds: 3, write: true}, options{rounds: 1, short: true}
+	for _, test := range []struct {
+		name            string
+		options         options
+		at              position
+		failed, commits int // a later retry succeeds if commits is not zero
+		failsAnyway     bool
+		want            string
+	}{
+		{"duplicate", full, position{azcore, database, holding}, 1, 2, false, "committed 2 times"},
+		{"published miss", full, position{azcore, database, holding}, 3, 0, false, ""},
+		{"larger miss", full, position{azcore, database, holding}, 4, 0, false, "missed by 4"},
+		{"other fault", full, position{azcore, slow, holding}, 1, 1, false, "missed by 1"},
+		{"other policy", full, position{azcore, database, resending}, 1, 1, false, "missed by 1"},
+		{"other library", full, position{azcore, kill, holding}, 1, 1, false, "missed by 1"},
+		{"Caddy", full, position{stripeGo, slow, retrying}, 50, 2, false, ""},
+		{"clients give up on a busy machine", short, position{stripeGo, kill, holding}, 50, 1, false, ""},
+		{"slow probe on a busy machine", short, position{stripeGo, database, holding}, lossLimit, 0, false, ""},
+		{"lost backlog", short, position{stripeGo, slow, holding}, lossLimit + 1, 0, true, "failed permanently"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Chdir(t.TempDir())
+			pages := []string{readme, guarantees}
+			for _, page := range pages {
+				wantError(t, os.MkdirAll(filepath.Dir(page), 0o700), "")
+				wantError(t, os.WriteFile(page, []byte(begin+end), 0o600), "")
+			}
+			c := &cell{library: test.at.library, fault: fault{title: test.at.fault}, subject: test.at.subject}
+			commits := map[int]int{}
+			for number := range test.failed {
+				c.operations = append(c.operations, operation{err: errors.New("gave up"), succeededLater: test.commits > 0})
+				commits[number] = test.commits
+			}
+			baseline, r := result{subject: direct}, c.count(commits, nil)
+			if test.failsAnyway {
+				baseline.failures = r.failures
+			}
+			tables := []*table{{library: c.library, faults: []fault{c.fault}, results: [][]result{{baseline, r}}}}
+			wantError(t, report(tables, test.options), test.want)
+			for _, page := range pages {
+				text, err := os.ReadFile(page)
+				wantError(t, err, "")
+				if got, want := string(text) != begin+end, test.options.write && test.want == ""; got != want {
+					t.Errorf("%s was written: got %t, want %t", page, got, want)
+				}
+			}
+		})
+	}
+}
+
+// wantError checks that err contains text, or that err is nil if text is empty.
+func wantError(t *testing.T, err error, text string) {
+	t.Helper()
+	if (err == nil) != (text == "") || err != nil && !strings.Contains(err.Error(), text) {
+		t.Fatalf("got error %v, want %q", err, text)
 	}
 }

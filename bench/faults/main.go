@@ -2,9 +2,9 @@
 // with no proxy, behind Caddy, and behind idemproxy. With -write, it updates the tables in README.md and in
 // docs/concepts/guarantees.md, which also describes the method.
 //
-// It exits with status 1 if idemproxy duplicates an operation, or if a fault of the proxy or its store makes an
-// operation fail permanently, unless that operation was in flight at a crash. Other failures appear in the tables
-// but don't affect the exit status, even in a row that is marked "missed".
+// It exits with status 1, and writes nothing, if idemproxy duplicates an operation, does not repeat a successful
+// response, or misses the target by more than publishedMisses allows. With -short, which must pass on a busy
+// machine, an operation may miss the target if a later retry succeeds. See also lossLimit.
 package main
 
 import (
@@ -60,7 +60,7 @@ func main() {
 	} else {
 		var o options
 		flag.IntVar(&o.rounds, "rounds", 3, "number of outages in each cell")
-		flag.BoolVar(&o.short, "short", false, "run one round without Caddy, the socket, and the second library, and don't wait for leases to expire")
+		flag.BoolVar(&o.short, "short", false, "run one round without Caddy, the socket, and the second library, don't wait for leases to expire, and tolerate a busy machine")
 		flag.BoolVar(&o.write, "write", false, "update the tables in "+readme+" and "+guarantees)
 		flag.Parse()
 		err = run(ctx, o)

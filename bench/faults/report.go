@@ -17,7 +17,7 @@ const (
 	end        = "<!-- end of generated text -->\n"
 )
 
-// report prints the results and returns their violations. It writes the tables even if there are violations.
+// report prints the results and returns their violations. It writes the tables only if there are none.
 func report(tables []*table, o options) error {
 	var errs []error
 	text := fmt.Sprintf("Outages in each cell: %d.", o.rounds)
@@ -26,8 +26,8 @@ func report(tables []*table, o options) error {
 	}
 	text += "\n"
 	for _, t := range tables {
+		errs = append(errs, t.check(o))
 		for _, r := range slices.Concat(t.results...) {
-			errs = append(errs, r.violations)
 			if r.failed > 0 {
 				fmt.Printf("%s / %s / %s: %v\n", t.library.name, r.fault.title, r.subject.title, r.reasons)
 			}
@@ -36,10 +36,10 @@ func report(tables []*table, o options) error {
 	}
 	text += "\nThe operations that failed behind idemproxy:\n\n" + failures(tables)
 	fmt.Print("\n" + text)
-	if o.write {
-		errs = append(errs, replace(guarantees, text), replace(readme, tables[0].counts(false, direct, holding)))
+	if err := errors.Join(errs...); err != nil || !o.write {
+		return err
 	}
-	return errors.Join(errs...)
+	return errors.Join(replace(guarantees, text), replace(readme, tables[0].counts(false, direct, holding)))
 }
 
 // firstWord returns the first word of a command's output.
@@ -90,16 +90,9 @@ func failures(tables []*table) string {
 	return text
 }
 
-// verdict returns "met" if r has no duplicates, and each failed operation either was in flight or also failed
-// in baseline, the cell without a proxy. The cells of a row start the same operations at the same times.
+// verdict says whether r meets the target, given the result without a proxy.
 func (r result) verdict(baseline result) string {
-	missed := r.duplicated > 0
-	for number, inFlight := range r.failures {
-		if _, failsAnyway := baseline.failures[number]; !inFlight && !failsAnyway {
-			missed = true
-		}
-	}
-	if missed {
+	if r.duplicated+r.misses(baseline) > 0 {
 		return "**missed**"
 	}
 	return "met"

@@ -25,6 +25,7 @@ type result struct {
 	inFlight    int // at a crash, or at an outage's first error if the last response was final
 	unrecovered int // a later retry failed too; counted only for idemproxy
 	committed   int // of the unrecovered ones
+	lost        int // the unrecovered ones that were not in flight
 
 	failures   map[int]bool   // the failed operations by number, and whether each was in flight
 	reasons    map[string]int // the failed operations, by their last response
@@ -38,7 +39,9 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 	if !c.fault.failsClosed { // there, the first error is the proxy's own
 		first = firstErrors(c.operations, outages)
 	}
+	var differed bool
 	for number, o := range c.operations {
+		differed = differed || len(c.responses.get(number)) > 1
 		if commits[number] > 1 {
 			r.duplicated++
 		}
@@ -50,17 +53,23 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 			if r.failures[number] = o.inFlight(c.crashes) || o.final() && o.inFlight(first); r.failures[number] {
 				r.inFlight++
 			}
-			if c.subject.proxy == idemproxy && !o.recovered {
+			if c.subject.proxy == idemproxy && !o.succeededLater {
 				r.unrecovered++
 				r.committed += min(commits[number], 1)
+				if !r.failures[number] {
+					r.lost++
+				}
 			}
 		}
-		if problem := c.violation(o, commits[number]); problem != "" {
+		if problem := c.violation(o, commits[number], c.responses.get(number)); problem != "" {
 			r.violations = errors.Join(r.violations, fmt.Errorf("%v: payment %d %s%s", c, number, problem, o.history()))
 		}
 	}
 	if c.subject == direct && (c.fault.losesResponses || c.fault.slowRequests) && r.duplicated == 0 {
 		r.violations = errors.Join(r.violations, fmt.Errorf("%v: nothing was duplicated, so the fault was not injected", c))
+	}
+	if c.subject == direct && c.fault.losesResponses && !differed {
+		r.violations = errors.Join(r.violations, fmt.Errorf("%v: no responses differed, so the dropped ones were not compared", c))
 	}
 	if c.mustNoticeOutage() && !slices.ContainsFunc(c.operations, c.noticedOutage) {
 		r.violations = errors.Join(r.violations, fmt.Errorf("%v: nothing was retried or delayed, so the fault was not injected", c))
@@ -83,8 +92,8 @@ func (c *cell) noticedOutage(o operation) bool {
 }
 
 // violation describes what is unacceptable about an operation, or returns "".
-func (c *cell) violation(o operation, commits int) string {
-	succeeded := o.err == nil || o.recovered
+func (c *cell) violation(o operation, commits int, responses []string) string {
+	succeeded := o.err == nil || o.succeededLater
 	switch {
 	case succeeded && commits == 0:
 		return "succeeded but was not committed"
@@ -92,6 +101,10 @@ func (c *cell) violation(o operation, commits int) string {
 		return ""
 	case commits > 1:
 		return fmt.Sprintf("was committed %d times", commits)
+	case len(responses) > 1:
+		return fmt.Sprintf("got different responses: %#q", responses)
+	case o.err == nil && !o.succeededLater:
+		return "succeeded, but failed when it was repeated"
 	case c.fault.failsClosed && !succeeded && !o.inFlight(c.crashes):
 		return "failed again in a later retry, although it was not in flight at a crash"
 	default:

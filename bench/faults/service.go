@@ -120,7 +120,8 @@ func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Idempotency-Operation", operationID)
 	}
 	w.WriteHeader(http.StatusCreated)
-	fmt.Fprintf(w, `{"number":%d}`, number)
+	// Each execution has its own receipt, so only a replay can equal an earlier response.
+	fmt.Fprintf(w, `{"number":%d,"receipt":"%x"}`, number, rand.Uint64())
 }
 
 // readCommits returns how often the service has committed each payment, by number.

@@ -1,0 +1,61 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+)
+
+// A position identifies a cell in the tables.
+type position struct {
+	library *library
+	fault   string // the title
+	subject subject
+}
+
+// publishedMisses holds the number of operations per outage by which a cell may miss the target.
+// The section "Where the proxy costs operations" of the guarantees page must explain each entry.
+var publishedMisses = map[position]int{
+	{azcore, "Database restarts", holding}:          1,
+	{stripeGo, "`kill -9` of the proxy", holding}:   2,
+	{stripeGo, "`kill -9` of the proxy", resending}: 2,
+}
+
+// lossLimit is the number of operations per outage that may fail permanently although they were not in flight.
+// It applies with -short too, and even to operations that fail without a proxy, where a later retry would succeed.
+// It lets a probe take half a second on a busy machine, whereas an unnoticed outage costs two seconds of
+// operations or more. If the fault is in the proxy or its store, cell.violation allows no such loss.
+const lossLimit = rate / 2
+
+// check returns the violations in t, and an error for each cell in which idemproxy failed too many operations.
+func (t *table) check(o options) error {
+	var errs []error
+	for _, results := range t.results {
+		for _, r := range results {
+			errs = append(errs, r.violations)
+			if r.subject.proxy != idemproxy {
+				continue
+			}
+			name := t.library.name + " / " + r.fault.title + " / " + r.subject.title
+			if limit := lossLimit * o.rounds; r.lost > limit {
+				errs = append(errs, fmt.Errorf("%s: %d operations that were not in flight failed permanently, and the limit is %d", name, r.lost, limit))
+			}
+			limit := publishedMisses[position{t.library, r.fault.title, r.subject}] * o.rounds
+			if n := r.misses(results[0]); n > limit && !o.short {
+				errs = append(errs, fmt.Errorf("%s: the target was missed by %d, and the limit is %d; "+
+					"fix the cause, or explain it in %s and add it to publishedMisses", name, n, limit, guarantees))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// misses counts the failed operations that were not in flight, and that succeeded in baseline, the cell
+// without a proxy. The cells of a row start the same operations at the same times.
+func (r result) misses(baseline result) (n int) {
+	for number, inFlight := range r.failures {
+		if _, failsAnyway := baseline.failures[number]; !inFlight && !failsAnyway {
+			n++
+		}
+	}
+	return n
+}
