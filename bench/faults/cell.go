@@ -62,6 +62,7 @@ type cell struct {
 	subject            subject
 	library            *library
 	databaseURL, table string
+	short              bool
 
 	dir                       string
 	serviceAddr, upstreamAddr string
@@ -146,7 +147,11 @@ func (c *cell) startServers() (addr string, err error) {
 }
 
 func (c *cell) startStore() (err error) {
-	if c.store, err = testenv.LaunchRedis("--appendonly", "yes", "--appendfsync", "always"); err != nil {
+	fsync := "always"
+	if c.short { // A busy disk would add a store outage to the row's fault. The keys still survive a restart of Redis.
+		fsync = "no"
+	}
+	if c.store, err = testenv.LaunchRedis("--appendonly", "yes", "--appendfsync", fsync); err != nil {
 		return err
 	}
 	c.storeAddr = c.store.Addr()
@@ -248,14 +253,19 @@ func (c *cell) restart(ctx context.Context, p *testenv.Process, signal syscall.S
 	return start()
 }
 
-// load makes n payments at a constant rate, without waiting for earlier ones.
+// load makes n payments at a constant rate, without waiting for earlier ones. It does not catch up after
+// the machine has stalled, because that burst would overflow the service's queue without any fault.
 func (c *cell) load(ctx context.Context, began time.Time, n int) {
 	c.operations = make([]operation, n)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for number := range n {
-		if !sleep(ctx, time.Until(began.Add(time.Duration(number)*interval))) {
+		due := began.Add(time.Duration(number) * interval)
+		if !sleep(ctx, time.Until(due)) {
 			return
+		}
+		if late := time.Since(due); late > maxLag {
+			began = began.Add(late)
 		}
 		if c.fault.losesResponses && number%oneIn == 0 {
 			c.clientLink.LoseReplies(key(number)+"\r\n", 1)

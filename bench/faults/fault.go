@@ -15,7 +15,8 @@ import (
 const (
 	rate     = 20 // operations per second
 	interval = time.Second / rate
-	leadTime = time.Second // before the first round
+	leadTime = time.Second  // before the first round
+	maxLag   = 4 * interval // that the client makes up for
 
 	serviceDowntime  = 2 * time.Second
 	slowStart        = time.Second     // for which a service that starts slowly listens before it works
@@ -129,7 +130,7 @@ func (t *table) measure(ctx context.Context, index int, database *testenv.Postgr
 	r := &row{fault: f, database: database}
 	defer r.stop()
 	for i, s := range t.subjects {
-		c := &cell{fault: f, subject: s, library: t.library, databaseURL: database.URL(), table: fmt.Sprintf("payments_%d_%d", index, i)}
+		c := &cell{fault: f, subject: s, library: t.library, short: o.short, databaseURL: database.URL(), table: fmt.Sprintf("payments_%d_%d", index, i)}
 		r.cells = append(r.cells, c)
 		if err := c.start(ctx); err != nil {
 			return nil, fmt.Errorf("start %v: %w", c, err)
