@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+
+	"idemproxy/test/support/testenv"
 )
 
 // The -write flag replaces the text between these markers in both files.
@@ -22,7 +24,9 @@ func report(tables []*table, o options) error {
 	var errs []error
 	text := fmt.Sprintf("Outages in each cell: %d.", o.rounds)
 	if !o.short {
-		text += fmt.Sprintf(" Versions: idemproxy %s, Caddy %s.", firstWord("scripts/version.sh"), firstWord(caddy.program, "version"))
+		version, err := testenv.SourceVersion()
+		errs = append(errs, err)
+		text += fmt.Sprintf(" Versions: idemproxy %s, Caddy %s.", version, firstWord(caddy.program, "version"))
 	}
 	text += "\n"
 	for _, t := range tables {
