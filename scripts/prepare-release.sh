@@ -41,6 +41,7 @@ check_tree() {
 	fi
 }
 
+# set_first_address runs only once in the life of the project, and can be deleted afterward.
 set_first_address() {
 	edit 's{"idemproxy/(?=(bench|cmd|internal|test)/|")}{"$module/}g' '*.go'
 	edit 's{^(module |replace |\t)\Kidemproxy\b}{$module}gm' '*go.mod'
@@ -51,7 +52,7 @@ set_first_address() {
 		s{(?<![\w/])idemproxy:(local|\Q$old_version\E)}{$image:$old_version}g;
 		s{repository: \Kidemproxy\b}{$image}g;
 		s{helm install idemproxy \Kdeploy/helm/idemproxy}{oci://$image/charts/idemproxy --version $old_version}g;
-		s{^( *pull_policy: never.*|make image|image: .*example\.com/idemproxy, tag: .*)\n}{}gm;
+		s{^( *pull_policy: never.*|make image( +#.*)?|image: .*example\.com/idemproxy, tag: .*)\n}{}gm;
 		s{^ *runbook\K:}{_url:}gm' README.md docs deploy test/deploy/{compose,docker,kube}
 }
 
@@ -83,7 +84,7 @@ print_steps() {
 	END
 	printf '\nCommit the changes:\n  git commit --all --message "release: prepare %s"\n' "$version"
 	[ "$module" != idemproxy ] || { echo 'To publish this version, run the script again with OWNER/NAME.'; return; }
-	printf '\nTo publish them:\n  git tag v%s\n  git push origin HEAD v%s\n' "$version" "$version"
+	printf '\nUnless you have done so, update the figures and snapshots as docs/development/releasing.md describes. Then publish:\n  git tag v%s\n  git push origin HEAD v%s\n' "$version" "$version"
 	[ "$module" = "$old_module" ] || cat <<-END
 
 		GitHub makes new packages private. When the Release workflow has finished, make these public in their settings:

@@ -82,15 +82,13 @@ func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 	a := attempt{sent: time.Now()}
 	res, err := r.next.RoundTrip(req)
 	a.ended = time.Now()
-	if err == nil {
-		res.Body = &observedBody{ReadCloser: res.Body, complete: func(body []byte) { r.responses.add(r.number, res.StatusCode, body) }}
-	}
 	if err != nil {
 		a.response = err.Error()
 	} else {
 		a.succeeded = res.StatusCode == http.StatusCreated
 		a.final = res.Header.Get("X-Should-Retry") == "false" || res.Header.Get("X-Idempotent-Replay") == "true"
 		a.response = res.Status
+		res.Body = &observedBody{ReadCloser: res.Body, complete: func(body []byte) { r.responses.add(r.number, res.StatusCode, body) }}
 	}
 	r.attempts = append(r.attempts, a)
 	return res, err

@@ -16,7 +16,7 @@ const (
 	rate     = 20 // operations per second
 	interval = time.Second / rate
 	leadTime = time.Second  // before the first round
-	maxLag   = 4 * interval // that the client makes up for
+	maxLag   = 4 * interval // after a longer stall, the client continues at its usual rate instead of catching up
 
 	serviceDowntime  = 2 * time.Second
 	slowStart        = time.Second     // for which a service that starts slowly listens before it works

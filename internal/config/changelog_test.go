@@ -16,17 +16,18 @@ func TestNewSettingsAreListed(t *testing.T) {
 }
 
 // TestRemovedSettingsAreListed checks that CHANGELOG.md lists each setting and value that only the previous
-// version has, and that the error for a removed setting names its replacement.
+// version has, and that the error for a renamed setting names its successor.
 func TestRemovedSettingsAreListed(t *testing.T) {
 	old := changelog.PreviousSchema(t)
 	removed := additions(changelog.ParseSchema(t, config.Schema()), old, "")
 	slices.Sort(removed)
 	notes := changelog.Section(t, removedHeading)
+	upgradeNotes := changelog.Section(t, "### Upgrading from "+changelog.PreviousVersion)
 	for _, setting := range slices.Compact(removed) {
 		if !strings.Contains(notes, "`"+setting+"`") {
 			t.Errorf("this version lacks %q; list it under %q in CHANGELOG.md", setting, removedHeading)
 		}
-		if strings.Contains(setting, ": ") { // the error for a value lists the remaining ones
+		if renamed := strings.Contains(upgradeNotes, "| `"+setting+"` | `"); !renamed {
 			continue
 		}
 		path := setting

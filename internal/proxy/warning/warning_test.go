@@ -80,7 +80,7 @@ func TestManyKeysRaiseNoWarning(t *testing.T) {
 	}
 }
 
-// A reload can change IDs, and records from an earlier version have no checksum.
+// A reload can change IDs, and records from an earlier configuration have no checksum.
 func TestEarlierConfigurationRaisesNoWarning(t *testing.T) {
 	w, logs := newWatcher()
 	w.CheckRequest(request(), "k", &policy.Operation{ID: "old", Fingerprint: policy.Fingerprint{1}}, nil)

@@ -47,18 +47,29 @@ func redisSnapshot(t *testing.T) snapshot {
 	t.Helper()
 	server, values := testenv.StartRedis(t), map[string][]byte{}
 	client := server.Client()
+	const index = ".unfinished" // ends the only key that holds a set, which is saved with one member per line
 	return snapshot{
 		harness.Store{YAML: fmt.Sprintf(`type: redis, timeout: 30s, redis: {url: "redis://%s"}`, server.Addr())},
 		func() ([]byte, error) {
 			for _, key := range client.Keys(t.Context(), "*").Val() {
-				values[key] = []byte(client.Get(t.Context(), key).Val())
+				if strings.HasSuffix(key, index) {
+					values[key] = []byte(strings.Join(client.SMembers(t.Context(), key).Val(), "\n"))
+				} else {
+					values[key] = []byte(server.Do("get", key).(string))
+				}
 			}
 			return json.MarshalIndent(values, "", " ")
 		},
 		func(b []byte) error {
 			err := json.Unmarshal(b, &values)
 			for key, value := range values {
-				server.Do("set", key, value, "ex", 3600)
+				if !strings.HasSuffix(key, index) {
+					server.Do("set", key, value, "ex", 3600)
+					continue
+				}
+				for member := range strings.SplitSeq(string(value), "\n") {
+					server.Do("sadd", key, member)
+				}
 			}
 			return err
 		},

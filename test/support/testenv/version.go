@@ -8,8 +8,8 @@ import (
 )
 
 // SourceVersion returns the version to publish with a measurement, such as "0.6.0+1a2b3c4d". It is the
-// output of scripts/version.sh, except that changed documents and charts don't count as ".dirty",
-// because each measurement rewrites some. Call it when the binary is built.
+// output of scripts/version.sh, except that changes to Markdown files and docs don't count as ".dirty",
+// because each measurement rewrites some.
 func SourceVersion() (string, error) {
 	root, err := Repository()
 	if err != nil {
