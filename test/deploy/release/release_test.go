@@ -83,7 +83,7 @@ func TestArchiveContainsReadmeLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	files := load(t).Archives[0].Files
-	links := regexp.MustCompile(`\]\(([^):#]+)`).FindAllSubmatch(readme, -1)
+	links := regexp.MustCompile(`\]\(([^):#]+)[)#]`).FindAllSubmatch(readme, -1)
 	if len(links) == 0 {
 		t.Fatal("README.md has no links")
 	}

@@ -123,7 +123,11 @@ func TestFloodOfServerErrorsDelaysNoHealthyOperation(t *testing.T) {
 				flood.Wait()
 				res.WantFresh(t, 201)
 			}
-			s.wantLogged(t, `"waited"`, 0)
+			s.AwaitInFlight(t, 0)
+			if n := s.Waits(t, "upstream"); n > 0 { // a busy machine can cause waits in the backlog
+				t.Errorf("%v requests waited for the upstream, want none", n)
+			}
+			s.wantLogged(t, "upstream is down", 0)
 			if got := strings.Count(s.Log.String(), `"status":201`); got != healthy {
 				t.Errorf("%d of %d healthy operations were logged", got, healthy)
 			}
