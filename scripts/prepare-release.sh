@@ -50,7 +50,7 @@ set_first_address() {
 	edit 's{github\.com/OWNER/NAME}{$module}g;
 		s{ghcr\.io/OWNER/NAME}{$image}g;
 		s{(?<![\w/])idemproxy:(local|\Q$old_version\E)}{$image:$old_version}g;
-		s{repository: \Kidemproxy\b}{$image}g;
+		s{repository(: |` \| `")\Kidemproxy\b}{$image}g;
 		s{helm install idemproxy \Kdeploy/helm/idemproxy}{oci://$image/charts/idemproxy --version $old_version}g;
 		s{^( *pull_policy: never.*|make image( +#.*)?|image: .*example\.com/idemproxy, tag: .*)\n}{}gm;
 		s{^ *runbook\K:}{_url:}gm' README.md docs deploy test/deploy/{compose,docker,kube}

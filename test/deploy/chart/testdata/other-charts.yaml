@@ -1,6 +1,6 @@
 # Settings that the oauth2-proxy, Traefik and linkerd charts have values for, expressed through the
 # spec overrides.
-image: {registry: registry.example.com}
+image: {registry: registry.example.com, repository: idemproxy, tag: 1.2.3}
 podSpec:
   hostAliases: [{ip: 10.0.0.1, hostnames: [redis]}]
   dnsPolicy: None
