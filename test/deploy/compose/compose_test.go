@@ -282,7 +282,7 @@ func checkReadable(t *testing.T, path string) {
 }
 
 func TestImagesHaveVersions(t *testing.T) {
-	version := regexp.MustCompile(`^[a-z/]+:(v?\d[\w.-]*|local)$`)
+	version := regexp.MustCompile(`^[a-z0-9._/-]+:(v?\d[\w.-]*|local)$`)
 	eachService(t, func(t *testing.T, _ *types.Project, s types.ServiceConfig) {
 		if !version.MatchString(s.Image) {
 			t.Errorf("image %q has no version", s.Image)
