@@ -25,10 +25,11 @@ import (
 // parallelRows limits the number of rows that run concurrently, so that two cores are mostly idle.
 const parallelRows = 4
 
-// options holds the command's flags.
+// options holds the command's flags, and the version that it measures.
 type options struct {
 	rounds       int
 	short, write bool
+	version      string
 }
 
 // A table has a row for each fault and a column for each subject, of which the first is no proxy.
@@ -72,7 +73,7 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, o options) error {
+func run(ctx context.Context, o options) (err error) {
 	switch {
 	case o.rounds < 1 || flag.NArg() > 0:
 		return errors.New("usage: faults [-rounds N] [-short] [-write], with at least one round")
@@ -80,6 +81,9 @@ func run(ctx context.Context, o options) error {
 		return errors.New("-write needs the full tables, so it cannot be combined with -short")
 	case o.short:
 		o.rounds = 1
+	}
+	if o.version, err = testenv.SourceVersion(); err != nil {
+		return err
 	}
 	tables := o.tables()
 	// Find or build the proxies first, so that compiling does not disturb a running row.

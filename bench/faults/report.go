@@ -7,8 +7,6 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-
-	"idemproxy/test/support/testenv"
 )
 
 // The -write flag replaces the text between these markers in both files.
@@ -24,9 +22,7 @@ func report(tables []*table, o options) error {
 	var errs []error
 	text := fmt.Sprintf("Outages in each cell: %d.", o.rounds)
 	if !o.short {
-		version, err := testenv.SourceVersion()
-		errs = append(errs, err)
-		text += fmt.Sprintf(" Versions: idemproxy %s, Caddy %s.", version, firstWord(caddy.program, "version"))
+		text += fmt.Sprintf(" Versions: idemproxy %s, Caddy %s.", o.version, firstWord(caddy.program, "version"))
 	}
 	text += "\n"
 	for _, t := range tables {
