@@ -106,6 +106,7 @@ func redisSize(ctx context.Context, s *subject) (float64, error) {
 	// the proxy from reconnecting before the measurement.
 	tx := client.TxPipeline()
 	tx.ClientKillByFilter(ctx, "TYPE", "normal")
+	tx.ConfigResetStat(ctx) // frees the latency histogram of 24 KiB that the first use of each command allocates
 	reply := tx.Info(ctx, "memory")
 	if _, err := tx.Exec(ctx); err != nil {
 		return 0, err
