@@ -120,7 +120,7 @@ func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Idempotency-Operation", operationID)
 	}
 	w.WriteHeader(http.StatusCreated)
-	// Each execution has its own receipt, so only a replay can equal an earlier response.
+	// The random receipt makes each response unique, so two equal responses prove a replay.
 	fmt.Fprintf(w, `{"number":%d,"receipt":"%x"}`, number, rand.Uint64())
 }
 

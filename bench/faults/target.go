@@ -21,9 +21,9 @@ var publishedMisses = map[position]int{
 }
 
 // lossLimit is the number of operations per outage that may fail permanently although they were not in flight.
-// It applies with -short too, and even to operations that fail without a proxy, where a later retry would succeed.
-// It lets a probe take half a second on a busy machine, whereas an unnoticed outage costs two seconds of
-// operations or more. If the fault is in the proxy or its store, cell.violation allows no such loss.
+// The limit is half a second of traffic, which gives the proxy time to detect an outage on a busy machine. An
+// undetected outage lasts at least two seconds, so it exceeds the limit. The limit also applies with -short.
+// Faults of the proxy or its store may cause no such loss; see cell.violation.
 const lossLimit = rate / 2
 
 // check returns the violations in t, and an error for each cell in which idemproxy failed too many operations.
