@@ -25,7 +25,7 @@ func (p *proxy) loseResponse(t *testing.T, key, path, requestID, reference strin
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("Idempotency-Key", key)
 	r.Header.Set("X-Request-Id", requestID)
-	r.Header.Set("X-Account", "acme")
+	r.Header.Set("X-Account", "acme-corporation")
 	res, err := http.DefaultClient.Do(r)
 	if err != nil {
 		t.Fatal(err)

@@ -27,18 +27,18 @@ func TestLookUpByKey(t *testing.T) {
 	b.waitRows(1)
 	b.lookUp("drop-secret", "other")
 	b.waitText("#found", "does not prove")
-	b.lookUp("drop-secret", "acme")
+	b.lookUp("drop-secret", "acme-corporation")
 	b.waitText("#found", "Is this the key you mean?")
 	b.click("#found button")
 	b.waitState("unknown")
 
 	p.mustSend(t, 201, "/pay?id=drop-secret", "", "{}")
-	b.lookUp("drop-secret", "acme")
+	b.lookUp("drop-secret", "acme-corporation")
 	b.waitText("#found", "several keys")
 	b.checkAccessibility("several")
 	b.click("#found button:last-child")
 	b.waitState("completed")
-	if text := fmt.Sprint(b.nonGETRequests(), p.Log.String()); strings.Contains(text, "drop-secret") || strings.Contains(text, "acme") {
+	if text := fmt.Sprint(b.nonGETRequests(), p.Log.String()); strings.Contains(text, "drop-secret") || strings.Contains(text, "acme-corporation") {
 		t.Errorf("a URL or the log contains the key or identity:\n%s", text)
 	}
 }

@@ -177,7 +177,7 @@ func (p *proxy) send(t *testing.T, path, key, body string) (status int, replayed
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.Header.Set("X-Account", "acme")
+	r.Header.Set("X-Account", "acme-corporation")
 	if key != "" {
 		r.Header.Set("Idempotency-Key", key)
 	}

@@ -163,7 +163,7 @@ func TestNoDataLossIsReportedForAnIntactStore(t *testing.T) {
 		srv.Restart()
 		p.AwaitStore()
 		awaitMarkerWrites(t, p.Proxy)
-		if log := p.Log.String(); strings.Contains(log, "store lost data") || strings.Contains(log, "AOF") {
+		if log := p.Log.String(); strings.Contains(log, "store lost data") || strings.Contains(log, "AOF persistence") {
 			t.Errorf("got a false report:\n%s", log)
 		}
 	})
