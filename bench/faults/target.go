@@ -23,7 +23,7 @@ var publishedMisses = map[position]int{
 // lossLimit is the number of operations per outage that may fail permanently although they were not in flight.
 // The limit is half a second of traffic, which gives the proxy time to detect an outage on a busy machine. An
 // undetected outage lasts at least two seconds, so it exceeds the limit. The limit also applies with -short.
-// Faults of the proxy or its store may cause no such loss; see cell.violation.
+// If the fault is in the proxy or its store, the limit is zero; see cell.violation.
 const lossLimit = rate / 2
 
 // check returns the violations in t, and an error for each cell in which idemproxy failed too many operations.

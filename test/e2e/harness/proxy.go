@@ -203,7 +203,7 @@ var guaranteeLine = regexp.MustCompile(`"msg":"guarantee".*`)
 func (p *Proxy) checkLog() {
 	p.T.Helper()
 	text := p.Log.String()
-	// Each marker contains a space, because a bare word eventually occurs in a random key hash.
+	// Each string includes a space so that it cannot match part of a random key hash.
 	for _, word := range []string{"DATA RACE", "panic: ", " panic", "goroutine "} {
 		if at := strings.Index(text, word); at >= 0 {
 			p.T.Errorf("the proxy's log contains %q:\n%s", word, text[at:min(len(text), at+4000)])
