@@ -323,15 +323,17 @@ func (t *trial) declined() {
 
 // The report of each route must state every way in which these scenarios duplicate, lose, or leak an operation.
 func TestReportStatesEveryHarm(t *testing.T) {
-	t.Parallel()
 	iss := newIssuer(t)
-	tokens := map[string]string{"ann1": iss.token(t, "ann"), "ann2": iss.token(t, "ann"), "bob1": iss.token(t, "bob")}
 	routes := validRoutes(t, combinations(*reportStride, iss.URL))
 	b := &bank{}
 	p := harness.Start(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: harness.NewUpstream(t, b.handle).URL, Upstream: "health_path: none", Routes: strings.Join(routes, "\n"),
 	})
 	_, reports := validateStrictly(t, p)
+	// The setup runs alone. With the race detector, loading hundreds of routes takes so much CPU time that it can
+	// exceed harness.Timeout beside the other tests.
+	t.Parallel()
+	tokens := map[string]string{"ann1": iss.token(t, "ann"), "ann2": iss.token(t, "ann"), "bob1": iss.token(t, "bob")}
 	harms := map[string]int{}
 	for i, route := range routes {
 		b.mu.Lock()
