@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
 )
 
 // This file tests replay_auth, which withholds replays from clients that are no longer authorized.
@@ -113,7 +114,7 @@ func TestReplayAuthRequest(t *testing.T) {
 func TestReplayAuthUnavailable(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
-	up, auth := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Text(204, ""))
+	up, auth := harness.NewUpstream(t, harness.Created), harness.NewUpstreamOnPort(t, testenv.FreePort(), harness.Text(204, ""))
 	p := startWithReplayAuth(t, up, auth, ", timeout: 6s")
 	k := harness.NewKey()
 	first := p.Send(t, paymentRequest(k)).WantFresh(t, 201)

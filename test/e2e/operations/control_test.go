@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
 )
 
 // An operator finds and resolves an unknown outcome through the control API. The next retry is
@@ -185,7 +186,7 @@ func TestControlDrain(t *testing.T) {
 // health condition, but the instance stays ready.
 func TestReadyWhileRequestsFail(t *testing.T) {
 	t.Parallel()
-	up := harness.NewUpstream(t, harness.Created)
+	up := harness.NewUpstreamOnPort(t, testenv.FreePort(), harness.Created)
 	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, OutageTimeout: "6s", Routes: harness.PaymentsRoute})
 	wantHealth := func(code, want string) {
 		t.Helper()

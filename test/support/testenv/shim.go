@@ -49,7 +49,8 @@ type loss struct {
 }
 
 // NewShim returns a shim that relays connections from addr to target. Both addresses have the form
-// host:port. Call Listen to start the shim.
+// host:port. Call Listen to start the shim. Take addr from FreeAddr, because the kernel can give an
+// ephemeral port to another test's server while the shim refuses connections.
 func NewShim(addr, target string) *Shim {
 	s := &Shim{addr: addr, target: target, conns: map[net.Conn]bool{}}
 	s.resumed = sync.NewCond(&s.mu)
@@ -59,7 +60,7 @@ func NewShim(addr, target string) *Shim {
 // StartShim starts a shim in front of target and closes it when the test ends.
 func StartShim(t testing.TB, target string) *Shim {
 	t.Helper()
-	s := NewShim("127.0.0.1:0", target)
+	s := NewShim(FreeAddr(), target)
 	must(t, s.Listen())
 	t.Cleanup(s.Close)
 	return s
