@@ -167,11 +167,7 @@ func TestEarlyResponses(t *testing.T) {
 
 // Connection failures and invalid requests result in ErrNotSent, and the upstream executes nothing.
 func TestNotSent(t *testing.T) {
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed.Close()
+	closed := testenv.FreeAddr()
 	s := serve(t, nil, always(created))
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -179,8 +175,8 @@ func TestNotSent(t *testing.T) {
 		name, url string
 		change    func(*http.Request) *http.Request
 	}{
-		{name: "refused", url: "http://" + closed.Addr().String()},
-		{name: "refused h2c", url: "h2c://" + closed.Addr().String()},
+		{name: "refused", url: "http://" + closed},
+		{name: "refused h2c", url: "h2c://" + closed},
 		{name: "no socket", url: "unix:///nowhere/to.sock"},
 		{name: "no such host", url: "http://idemproxy.invalid:1"},
 		{name: "handshake timeout", url: "https://" + s.Addr().String()},
@@ -202,7 +198,7 @@ func TestNotSent(t *testing.T) {
 			if test.change != nil {
 				req = test.change(req)
 			}
-			_, _, err = roundTrip(u.Guarded, req)
+			_, _, err := roundTrip(u.Guarded, req)
 			wantNotSent(t, err)
 		})
 	}
