@@ -94,12 +94,12 @@ func (c *cell) start(ctx context.Context) (err error) {
 		return err
 	}
 	if c.fault.losesResponses {
-		c.tap = testenv.NewShim(testenv.FreeAddr(), addr)
+		c.tap = testenv.NewShim(addr)
 		c.tap.OnReply = c.responses.addRaw
 		if err := c.tap.Listen(); err != nil {
 			return err
 		}
-		c.clientLink = testenv.NewShim(testenv.FreeAddr(), c.tap.Addr())
+		c.clientLink = testenv.NewShim(c.tap.Addr())
 		if err := c.clientLink.Listen(); err != nil {
 			return err
 		}
@@ -158,7 +158,7 @@ func (c *cell) startStore() (err error) {
 	if !c.fault.slowsStore {
 		return nil
 	}
-	c.storeLink = testenv.NewShim(testenv.FreeAddr(), c.store.Addr())
+	c.storeLink = testenv.NewShim(c.store.Addr())
 	err = c.storeLink.Listen()
 	c.storeAddr = c.storeLink.Addr()
 	return err

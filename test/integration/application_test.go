@@ -79,7 +79,7 @@ func startShop(t *testing.T, settings string) *shop {
 	harness.WriteFile(t, s.database, `{"orders": []}`)
 	s.startApp()
 
-	shim := testenv.NewShim(testenv.FreeAddr(), s.addr)
+	shim := testenv.NewShim(s.addr)
 	shim.OnReply = func([]byte) bool { return !s.dropReplies.Load() }
 	shim.OnRequest = func(data []byte) bool {
 		drop := s.dropRequests.Load()

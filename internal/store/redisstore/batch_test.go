@@ -32,7 +32,7 @@ func startGatedCluster(t *testing.T, poolSize int) (s *redisstore.Store, a, b *g
 	a, b = &gatedNode{tag: "{b}"}, &gatedNode{tag: "{a}"} // slots 3300 and 15495
 	c := redisstore.Config{PoolSize: poolSize}
 	for i, n := range []*gatedNode{a, b} {
-		n.shim = testenv.NewShim(testenv.FreeAddr(), "127.0.0.1:1")
+		n.shim = testenv.NewShim("127.0.0.1:1")
 		n.shim.OnRequest = func(data []byte) bool {
 			if bytes.Contains(data, []byte("eval")) {
 				n.held.Add(1)

@@ -14,9 +14,9 @@ import (
 // distantTimeout is long enough for one round trip through startDistantShim, but not for two.
 const distantTimeout = time.Second
 
-func startDistantShim(t *testing.T, addr, target string) *testenv.Shim {
+func startDistantShim(t *testing.T, target string) *testenv.Shim {
 	t.Helper()
-	shim := testenv.NewShim(addr, target)
+	shim := testenv.NewShim(target)
 	shim.OnRequest = func([]byte) bool {
 		time.Sleep(distantTimeout * 55 / 100)
 		return true
@@ -39,7 +39,7 @@ func TestDistantConnectionGetsWarm(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			shim := startDistantShim(t, "127.0.0.1:0", testenv.StartRedis(t).Addr())
+			shim := startDistantShim(t, testenv.StartRedis(t).Addr())
 			c := redisstore.Config{URL: setting.Secret("redis://" + shim.Addr() + tc.database), PoolSize: 1, RequireNoeviction: tc.noeviction}
 			s := open(t, c, prefix, distantTimeout)
 			testenv.Eventually(t, "a claim succeeds", func() bool { return tryClaim(t.Context(), s) == nil })
@@ -53,9 +53,9 @@ func TestDistantClusterPassesCheck(t *testing.T) {
 	nodes, _ := startCluster(t)
 	c := redisstore.Config{RequireNoeviction: true}
 	for _, node := range nodes {
-		port := strconv.Itoa(testenv.FreePort())
-		c.Addresses = append(c.Addresses, startDistantShim(t, "127.0.0.1:"+port, node.Addr()).Addr())
-		must(t, node.Client().ConfigSet(t.Context(), "cluster-announce-port", port).Err())
+		addr := startDistantShim(t, node.Addr()).Addr()
+		c.Addresses = append(c.Addresses, addr)
+		must(t, node.Client().ConfigSet(t.Context(), "cluster-announce-port", strconv.Itoa(testenv.Port(addr))).Err())
 	}
 	testenv.Eventually(t, "every node announces only shims", func() bool {
 		for _, node := range nodes {

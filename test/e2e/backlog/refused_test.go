@@ -28,7 +28,7 @@ func serve(t *testing.T, l net.Listener, h harness.Handler) *harness.Upstream {
 func startWithShim(t *testing.T, scheme, routes string, h harness.Handler) (*harness.Upstream, *harness.ControlledProxy, *testenv.Shim) {
 	t.Helper()
 	l := harness.Listen(t)
-	up, shim := serve(t, l, h), testenv.NewShim(testenv.FreeAddr(), l.Addr().String())
+	up, shim := serve(t, l, h), testenv.NewShim(l.Addr().String())
 	t.Cleanup(shim.Close)
 	listen(t, shim)
 	return up, harness.StartWithControl(t, harness.Config{

@@ -13,7 +13,7 @@ import (
 // startShim starts a shim in front of s that calls onRequest before it relays a request.
 func startShim(t *testing.T, s harness.Store, onRequest func(request []byte)) *testenv.Shim {
 	t.Helper()
-	shim := testenv.NewShim(testenv.FreeAddr(), s.Addr)
+	shim := testenv.NewShim(s.Addr)
 	shim.OnRequest = func(request []byte) bool {
 		onRequest(request)
 		return true

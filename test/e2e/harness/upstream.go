@@ -82,8 +82,8 @@ func NewUpstream(t *testing.T, response Handler) *Upstream {
 	return NewUpstreamOnPort(t, 0, response)
 }
 
-// NewUpstreamOnPort is like [NewUpstream], but listens on the given port. A test that closes the server needs
-// a port from [testenv.FreePort], which no other test's server can take.
+// NewUpstreamOnPort is like [NewUpstream], but listens on the given port. If the test closes the server early,
+// pass a port from [testenv.FreePort]. Otherwise, another test might start listening on the same port.
 func NewUpstreamOnPort(t *testing.T, port int, response Handler) *Upstream {
 	t.Helper()
 	l, err := net.Listen("tcp", LocalAddr(port))

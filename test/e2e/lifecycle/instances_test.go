@@ -106,7 +106,7 @@ func TestResponseIsRecordedBeforeDelivery(t *testing.T) {
 		s := harness.Config{Store: shared, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
 		b := harness.Start(t, s)
 		// Delay a's writes, so that b would get ahead of a record that a wrote after responding.
-		slow := testenv.NewShim(testenv.FreeAddr(), shared.Addr)
+		slow := testenv.NewShim(shared.Addr)
 		slow.OnRequest = func([]byte) bool { time.Sleep(50 * time.Millisecond); return true }
 		if err := slow.Listen(); err != nil {
 			t.Fatal(err)

@@ -156,7 +156,7 @@ func TestFailedReadAfterRedirectDoesNotPassThrough(t *testing.T) {
 		t.Run(entry, func(t *testing.T) {
 			t.Parallel()
 			store := harness.RedisStore(t)
-			shim := testenv.NewShim(testenv.FreeAddr(), store.Addr)
+			shim := testenv.NewShim(store.Addr)
 			if entry == "hop" { // its record is too small to be compressed
 				shim.OnReply = func(reply []byte) bool { return !bytes.Contains(reply, []byte("the receipt")) }
 			} else {

@@ -179,7 +179,7 @@ func TestPlannedRedisFailoverIsNotDataLoss(t *testing.T) {
 	// received a write but not yet acknowledged it, the proxy retries that write and makes no new one.
 	markerWrite := regexp.MustCompile(`SET\r\n\$\d+\r\n\S*\.marker\.`)
 	var promoting, detached atomic.Bool
-	link := testenv.NewShim(testenv.FreeAddr(), master.Addr())
+	link := testenv.NewShim(master.Addr())
 	link.OnReply = func(stream []byte) bool {
 		if promoting.Load() && markerWrite.Match(stream) {
 			detached.Store(true)

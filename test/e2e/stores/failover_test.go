@@ -60,7 +60,7 @@ func TestRollbackSurvivesRedisFailover(t *testing.T) {
 	claim := regexp.MustCompile(claimCommand)
 	wait := regexp.MustCompile(`(?s)[\w-]{43}\r\n.*\$4\r\nwait`)
 	var claimed atomic.Bool
-	shim := testenv.NewShim(testenv.FreeAddr(), master.Addr())
+	shim := testenv.NewShim(master.Addr())
 	detach := sync.OnceFunc(func() {
 		conn := master.Client().Conn() // WAIT covers only writes made on the same connection
 		defer conn.Close()

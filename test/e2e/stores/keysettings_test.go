@@ -25,7 +25,7 @@ func wantStartRejected(t *testing.T, cfg harness.Config, words ...string) {
 // startDuringStoreOutage starts an instance that reaches its store only once it is serving.
 func startDuringStoreOutage(t *testing.T, cfg harness.Config) *harness.Proxy {
 	t.Helper()
-	shim := testenv.NewShim(testenv.FreeAddr(), cfg.Store.Addr)
+	shim := testenv.NewShim(cfg.Store.Addr)
 	t.Cleanup(shim.Close)
 	cfg.Store, cfg.SkipReadyWait = cfg.Store.Via(shim.Addr(), harness.StoreTimeout), true
 	p := harness.Start(t, cfg)

@@ -128,7 +128,7 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 	defer close(acks)
 	var reads atomic.Int64
 	s := harness.RedisStore(t)
-	shim := testenv.NewShim(testenv.FreeAddr(), s.Addr)
+	shim := testenv.NewShim(s.Addr)
 	shim.OnRequest = func(request []byte) bool {
 		if partRead.Match(request) {
 			reads.Add(1)

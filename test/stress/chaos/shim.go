@@ -29,7 +29,7 @@ type shim struct {
 }
 
 func (r *run) newShim(target string) (*shim, error) {
-	s := &shim{Shim: testenv.NewShim(testenv.FreeAddr(), target)}
+	s := &shim{Shim: testenv.NewShim(target)}
 	s.OnRequest, s.OnReply = s.onRequest, s.onReply
 	s.impairment.Store(&impairment{})
 	r.shims = append(r.shims, s)

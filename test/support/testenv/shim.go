@@ -24,6 +24,8 @@ type Shim struct {
 	// direction, but leaves the connection open. Set both fields before calling Listen.
 	OnRequest, OnReply func(data []byte) bool
 
+	addr string
+
 	accepted, trips, lost, held atomic.Int64
 	scriptDelay                 atomic.Int64 // a time.Duration
 	replyDelay                  atomic.Int64 // a time.Duration
@@ -31,7 +33,6 @@ type Shim struct {
 
 	mu       sync.Mutex
 	resumed  *sync.Cond
-	addr     string
 	target   string
 	listener net.Listener
 	conns    map[net.Conn]bool // open connections; false if silenced
@@ -48,11 +49,10 @@ type loss struct {
 	notify    func() // called for each dropped reply
 }
 
-// NewShim returns a shim that relays connections from addr to target. Both addresses have the form
-// host:port. Call Listen to start the shim. Take addr from FreeAddr, because the kernel can give an
-// ephemeral port to another test's server while the shim refuses connections.
-func NewShim(addr, target string) *Shim {
-	s := &Shim{addr: addr, target: target, conns: map[net.Conn]bool{}}
+// NewShim returns a shim that relays connections to target, which has the form host:port. Call Listen
+// to start it. The shim uses a port from [FreePort], so other tests can't take the port after Refuse.
+func NewShim(target string) *Shim {
+	s := &Shim{addr: FreeAddr(), target: target, conns: map[net.Conn]bool{}}
 	s.resumed = sync.NewCond(&s.mu)
 	return s
 }
@@ -60,7 +60,7 @@ func NewShim(addr, target string) *Shim {
 // StartShim starts a shim in front of target and closes it when the test ends.
 func StartShim(t testing.TB, target string) *Shim {
 	t.Helper()
-	s := NewShim(FreeAddr(), target)
+	s := NewShim(target)
 	must(t, s.Listen())
 	t.Cleanup(s.Close)
 	return s
@@ -72,7 +72,7 @@ func (s *Shim) Listen() error {
 	if err != nil {
 		return err
 	}
-	s.locked(func() { s.listener, s.addr = l, l.Addr().String() })
+	s.locked(func() { s.listener = l })
 	go func() {
 		for {
 			client, err := l.Accept()
@@ -88,10 +88,7 @@ func (s *Shim) Listen() error {
 }
 
 // Addr returns the host:port that clients connect to.
-func (s *Shim) Addr() (addr string) {
-	s.locked(func() { addr = s.addr })
-	return addr
-}
+func (s *Shim) Addr() string { return s.addr }
 
 // Redirect sends new connections to another target. Open connections are unaffected.
 func (s *Shim) Redirect(target string) { s.locked(func() { s.target = target }) }
