@@ -19,7 +19,7 @@ has() { [[ " ${arguments[*]:-} " == *" $1 "* ]]; }
 # tested FOLDER prints each folder in it that has tests or a run.sh.
 tested() { find "${1%/}" -name testdata -prune -o \( -name '*_test.go' -o -name run.sh \) -print | sed 's|/[^/]*$||' | sort -u; }
 
-named_folders() { { tested test; printf '%s\n' test/*/ | sed 's|/$||'; } | sort -u; }
+named_folders() { { tested test; echo internal/proxy/simulation; printf '%s\n' test/*/ | sed 's|/$||'; } | sort -u; }
 
 # packages prints the tested folders of the suite.
 packages() {
@@ -39,6 +39,7 @@ runner() {
 	test/deploy/*) echo deploy ;;
 	test/integration*) echo integration ;;
 	bench*) echo bench ;;
+	*/simulation) if [[ $suite == *simulation* ]]; then echo simulation; else echo default; fi ;;
 	*) echo default ;;
 	esac
 }
@@ -152,6 +153,9 @@ run_forms() {
 	go_test forms -parallel 2 ./forms
 }
 
+# On its own, the simulation needs neither the binary nor a server.
+run_simulation() { CGO_ENABLED=$cgo go test $flags -count=1 -vet=off -timeout 80m "$@" ${arguments+"${arguments[@]}"}; }
+
 run_abuse() {
 	build
 	arguments+=(-v) # print the measurements
@@ -194,8 +198,8 @@ esac
 ! has -race || use_race
 
 plan=$(packages | while read -r folder; do echo "$(runner "$folder") ./$folder"; done)
-[ -n "$plan" ] || die "no suite \"$suite\". SUITE is race, a path such as internal/dedup, or one of these folders under test:
-$(named_folders | sed 's|^test/||; s|^.*/|  |')"
+[ -n "$plan" ] || die "no suite \"$suite\". SUITE is race, simulation, a path such as internal/dedup, or one of these folders under test:
+$(named_folders | sed '/^internal/d; s|^test/||; s|^.*/|  |')"
 
 # Each runner gets a subshell, so that a failure ends only that runner. A condition would turn off set -e in it.
 failed=

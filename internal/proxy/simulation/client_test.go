@@ -1,0 +1,138 @@
+package simulation
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/proxy"
+	"idemproxy/internal/store/driver"
+)
+
+// requestHeader tells the service which request it has received, and requestKey tells the dialer.
+const requestHeader = "X-Request-Id"
+
+type requestKey struct{}
+
+// startClients schedules all of the scenario's traffic.
+func (w *world) startClients() {
+	r := rand.New(rand.NewPCG(w.Seed, 1))
+	for at := ms; at < w.Until; at += w.Interval/2 + time.Duration(r.Int64N(int64(w.Interval))) {
+		// Always draw the same numbers, so that shrinking a scenario does not change its arrival times.
+		op, first, host := w.newOperation(fromCustomer), r.IntN(6), pick(r, mainHost, mainHost, secondHost)
+		hasDuplicate, lag := r.IntN(5) == 0, pick(r, ms/10, 100*ms, 3*sec, 6*sec, 20*sec)
+		if !w.TwoHosts {
+			host = mainHost
+		}
+		w.at(at, func() { w.pay(op, host, first) })
+		if w.Duplicates && hasDuplicate {
+			w.at(at+lag, func() { w.pay(op, host, first+1) })
+		}
+	}
+	for at := sec / 3; w.Pages && at < w.Until; at += sec {
+		op := w.newOperation(fromVisitor)
+		w.at(at, func() { w.current(1).send(op, mainHost, w.Timeout) })
+	}
+	for _, f := range w.current(1).faultsIn(span{0, forever}, stranger) {
+		w.startStranger(f)
+	}
+}
+
+// pay sends a payment until it succeeds or the retries are used up. Each retry goes to the next instance.
+func (w *world) pay(op *operation, host string, first int) {
+	for try := range 1 + w.Retries {
+		if w.current(1+(first+try)%w.Instances).send(op, host, w.Timeout) == "200" {
+			return
+		}
+		time.Sleep(w.jitter(w.Backoff))
+	}
+}
+
+// startStranger collects keys that have waited for a host that is down. At the end of f, it sends them all to the
+// main host, with wrong credentials.
+func (w *world) startStranger(f fault) {
+	for at := f.from; at < f.to; at += 101 * ms {
+		op := w.newOperation(fromStranger)
+		w.at(at, func() {
+			w.current(1).send(op, unknownHost, 50*ms)
+			time.Sleep(f.to - w.now() + w.jitter(20*ms))
+			w.current(1).send(op, mainHost, 3*sec)
+		})
+	}
+}
+
+// ids caches the store's ID for each key, which is the same in every scenario.
+var ids sync.Map
+
+func (w *world) newOperation(s sender) *operation {
+	op := &operation{sender: s}
+	op.key = fmt.Sprint(s, "-", w.operations.add(op))
+	id, ok := ids.Load(op.key)
+	if !ok {
+		id = proxy.Explain([]policy.Rule{w.route()}, op.newRequest(context.Background(), mainHost), []byte(op.key)).Operation.ID
+		ids.Store(op.key, id)
+	}
+	op.id = id.(driver.ID)
+	w.byID.Store(op.id, op)
+	return op
+}
+
+func (op *operation) newRequest(ctx context.Context, host string) *http.Request {
+	var h *http.Request
+	if op.sender == fromVisitor {
+		h, _ = http.NewRequestWithContext(ctx, http.MethodGet, "/page", http.NoBody)
+	} else {
+		h, _ = http.NewRequestWithContext(ctx, http.MethodPost, "/pay", strings.NewReader(op.key))
+		h.Header.Set("Idempotency-Key", op.key)
+	}
+	h.Host, h.RequestURI, h.RemoteAddr = host, h.URL.Path, "192.0.2.1:1"
+	return h
+}
+
+// send makes one request, and returns its result as soon as it is answered or the client hangs up.
+func (in *instance) send(op *operation, host string, timeout time.Duration) (result string) {
+	if in.serving.Err() != nil {
+		return "connection refused"
+	}
+	r := &request{span: span{from: in.now()}, op: op, in: in, host: host, result: hungUp}
+	r.name = fmt.Sprint(op.key, "#", op.requests.add(r))
+	in.requests.add(r)
+	in.byName.Store(r.name, r)
+	in.log(op, "%s arrives at instance %d for %s", r.name, in.number, host)
+
+	ctx, hangUp := context.WithCancel(context.WithValue(in.alive, requestKey{}, r))
+	defer hangUp()
+	defer time.AfterFunc(timeout, hangUp).Stop() // like net/http's, the context has no deadline
+	h, res, answered := op.newRequest(ctx, host), httptest.NewRecorder(), make(chan struct{})
+	h.Header.Set(requestHeader, r.name)
+	in.actors.Go(func() {
+		defer func() {
+			r.to = in.now()
+			if recover() != nil { // http.ErrAbortHandler; the proxy logs other panics
+				hangUp()
+			}
+			close(answered)
+		}()
+		in.proxy.ServeHTTP(res, h)
+	})
+	select {
+	case <-answered:
+	case <-ctx.Done():
+	}
+	if ctx.Err() == nil {
+		problem := struct{ Code string }{strconv.Itoa(res.Code)}
+		json.Unmarshal(res.Body.Bytes(), &problem)
+		r.result, r.body = problem.Code, res.Body.String()
+	}
+	r.left = in.now()
+	in.log(op, "%s gets %s", r.name, r.result)
+	return r.result
+}

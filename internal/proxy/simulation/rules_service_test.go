@@ -1,0 +1,173 @@
+package simulation
+
+import (
+	"errors"
+	"net/http"
+	"slices"
+	"syscall"
+	"time"
+)
+
+// checkNotPaused requires that no request runs while the operator may be restarting the service.
+func (d *delivery) checkNotPaused() {
+	running := d.span
+	if !d.guarded { // the proxy cancels an unguarded request when its client leaves
+		running.to = min(d.to, d.request.left)
+	}
+	if d.request.in.pauses.has(func(p pause) bool { return p.granted.overlap(running) > 0 }) && !d.request.hadShutdown() {
+		d.request.violates("ran during a pause")
+	}
+}
+
+// checkNotKnownDown requires that no new key is lost to a service that the instance knows to be down.
+func (d *delivery) checkNotKnownDown() {
+	r, in := d.request, d.request.in
+	if !d.isLostToOutage() {
+		return
+	}
+	since, evidence := in.knownDown(r.host, d.from)
+	if evidence == "" || d.from-since < slack {
+		return
+	}
+	isTrial := in.NoHealthPath && !slices.ContainsFunc(d.earlierLosses(), func(earlier *delivery) bool {
+		return earlier.from > since+slack && earlier.request.from > d.from-firstTrial
+	})
+	pathSeemsDeleted := d.status == http.StatusNotFound && in.probes.has(func(p *probe) bool {
+		return p.status == http.StatusNotFound && p.to <= d.from && !in.passedBetween(r.host, span{p.to, d.from}) &&
+			(p.to <= d.from-outageTimeout || p.from <= since)
+	})
+	if isTrial || pathSeemsDeleted {
+		return
+	}
+	switch {
+	case d.status == http.StatusNotFound:
+		evidence = "a new 404"
+	case d.dialTime() > 0:
+		evidence = "a slow dial"
+	case r.in.pauses.has(func(p pause) bool { return p.touches(span{since, d.from}) }):
+		evidence = "an abandoned pause"
+	case r.hadStoreFault():
+		evidence = "a late claim"
+	case in.TwoHosts && evidence == "a refused connection":
+		evidence = "a failed start on another host"
+	}
+	r.violates("sent to a service that is down, after " + evidence)
+}
+
+// checkOutageNoticed requires that failures lead to a probe. After false alarms, the proxy skips up to seven.
+func (d *delivery) checkOutageNoticed() {
+	if !d.isLostToOutage() || d.status == http.StatusNotFound {
+		return
+	}
+	const enough = 16
+	earlier := slices.DeleteFunc(d.earlierLosses(), func(e *delivery) bool { return e.to > d.from-probeLag })
+	during := span{d.cause.from, d.from}
+	probed := d.request.in.probes.has(func(p *probe) bool { return p.host == d.request.host && during.covers(p.span) })
+	if len(earlier) >= enough && !probed && d.request.in.faultsIn(during, packetsDropped, backendSilent) == nil {
+		d.request.violates("outage not noticed")
+	}
+}
+
+// isLostToOutage reports whether d is a new key that failed because of a fault that the instance's probe can show.
+func (d *delivery) isLostToOutage() bool {
+	r, in := d.request, d.request.in
+	if d.cause.kind == "" || d.status == 0 || !d.guarded || d.isResend() || r.hadShutdown() { // a shutdown ends the probes
+		return false
+	}
+	if in.NoHealthPath {
+		// A trial that succeeds makes the proxy ignore its probe, so only the first outage counts.
+		return d.status >= http.StatusBadGateway && len(in.faultsIn(span{0, d.from}, serviceFaults...)) == 1
+	}
+	// The proxy relies on health_path only once it has passed.
+	firstFault := in.faultsIn(span{0, d.from}, serviceFaults...)[0]
+	return in.passedBetween(r.host, span{0, firstFault.from})
+}
+
+// earlierLosses returns the new keys for d's host that the instance has lost to the same fault.
+func (d *delivery) earlierLosses() (losses []*delivery) {
+	for _, r := range d.request.in.requests.where(func(r *request) bool { return r.host == d.request.host }) {
+		for _, e := range r.deliveries() {
+			if e.cause == d.cause && e.from < d.from && e.guarded && !e.isResend() {
+				losses = append(losses, e)
+			}
+		}
+	}
+	return losses
+}
+
+func (in *instance) passedBetween(host string, period span) bool {
+	return in.probes.has(func(p *probe) bool {
+		return p.host == host && p.status == http.StatusOK && period.covers(span{p.to, p.to})
+	})
+}
+
+// knownDown returns the earliest evidence that a host is down that no probe has refuted by the given time. The
+// evidence is "" if there is none.
+func (in *instance) knownDown(host string, now time.Duration) (since time.Duration, evidence string) {
+	since = now
+	consider := func(at time.Duration, what string, refutedBy ...string) {
+		refutes := func(host string) bool { return in.passedBetween(host, span{at - slack, now}) }
+		if at < since && !slices.ContainsFunc(refutedBy, refutes) {
+			since, evidence = at, what
+		}
+	}
+	for _, p := range in.probes.all() {
+		// The first probe of a pause only finds out what to expect after the restart.
+		forPause := in.pauses.has(func(pause pause) bool { return pause.touches(p.span) })
+		if p.host == host && p.status >= http.StatusInternalServerError && !forPause {
+			consider(p.to, "a failed probe", host)
+		}
+	}
+	if in.NoHealthPath {
+		return since, evidence
+	}
+	for _, at := range in.refusals() {
+		consider(at, "a refused connection", mainHost, secondHost)
+	}
+	for _, p := range in.pauses.where(func(p pause) bool { return p.abandoned }) {
+		consider(p.granted.to-slack, "an abandoned pause", mainHost, secondHost)
+	}
+	return since, evidence
+}
+
+// refusals returns the times at which the service immediately refused the connection for a new key.
+func (in *instance) refusals() (times []time.Duration) {
+	for _, r := range in.requests.all() {
+		for _, d := range r.dials.all() {
+			isLast := !r.dials.has(func(next *dial) bool { return next != d && next.from == d.to })
+			if d.length() == 0 && errors.Is(d.err, syscall.ECONNREFUSED) && isLast && r.isClaimedAt(d.from) {
+				times = append(times, d.to)
+			}
+		}
+	}
+	return times
+}
+
+// isClaimedAt reports whether r has just claimed a new key from a healthy store.
+func (r *request) isClaimedAt(now time.Duration) bool {
+	c := r.op.lastWrite(claim, now)
+	return c != nil && c.err == nil && now-c.from < slack && r.isOnly() && now <= r.wait().to
+}
+
+// checkNoOverload requires that a backlog does not overrun a service with most of its capacity to spare. The service
+// must have room for the requests that are documented to skip the backlog.
+func (d *delivery) checkNoOverload() {
+	if d.busyWith != nil && !d.skipsBacklog() && !slices.ContainsFunc(d.busyWith, (*delivery).skipsBacklog) {
+		d.request.violates("lost to a backlog that overran the service")
+	}
+}
+
+func (d *delivery) skipsBacklog() bool {
+	r := d.request
+	failedOpen := !d.guarded
+	slowDial := d.dialTime() > 0 // such connections open together, as they would without the proxy
+	return failedOpen || slowDial || d.isResend() || r.hadNoRoom() || r.isUnrecognizedRetry()
+}
+
+// isUnrecognizedRetry reports whether r may be a retry that looks like a new key, because the earlier attempts
+// went to other instances, or ended too long ago.
+func (r *request) isUnrecognizedRetry() bool {
+	wasRefused := r.in.Retries > 0 && r.in.instances.has(func(in *instance) bool { return in.signal.kind != "" })
+	isPrompt := r.in.Instances == 1 && r.in.Backoff < outageTimeout && r.op.deliveries.all()[0].request == r
+	return wasRefused || r.op.requests.all()[0] != r && !isPrompt
+}
