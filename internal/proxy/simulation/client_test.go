@@ -116,8 +116,8 @@ func (in *instance) send(op *operation, host string, timeout time.Duration) (res
 	in.actors.Go(func() {
 		defer func() {
 			r.to = in.now()
-			if recover() != nil { // http.ErrAbortHandler; the proxy logs other panics
-				hangUp()
+			if value := recover(); value != nil && ctx.Err() == nil {
+				r.report(fmt.Sprint("response aborted: ", value))
 			}
 			close(answered)
 		}()
@@ -130,7 +130,7 @@ func (in *instance) send(op *operation, host string, timeout time.Duration) (res
 	if ctx.Err() == nil {
 		problem := struct{ Code string }{strconv.Itoa(res.Code)}
 		json.Unmarshal(res.Body.Bytes(), &problem)
-		r.result, r.body = problem.Code, res.Body.String()
+		r.result, r.status, r.body = problem.Code, res.Code, res.Body.String()
 	}
 	r.left = in.now()
 	in.log(op, "%s gets %s", r.name, r.result)

@@ -1,94 +1,41 @@
 package simulation
 
-import (
-	"testing"
-	"time"
-)
+import "testing"
 
 // These scenarios show what an incident costs, or combine faults in ways that the generator seldom draws. Each must
 // keep all the rules too. By default, ten payments of 200 ms arrive each second, and their clients don't retry.
 
-// A tally counts what has become of some payments.
-type tally struct {
-	payments    int
-	unpaid      int // the client never got a success
-	lost        int // see operation.lost
-	longestWait time.Duration
-}
-
-// tally counts the payments whose first request arrived in the given period.
-func (w *world) tally(from, to time.Duration) (sum tally) {
-	for _, op := range w.operations.all() {
-		requests := op.requests.all()
-		if op.sender != fromCustomer || requests == nil || requests[0].from < from || requests[0].from >= to {
-			continue
-		}
-		sum.payments++
-		if !op.requests.has(func(r *request) bool { return r.result == "200" }) {
-			sum.unpaid++
-		}
-		if op.lost() {
-			sum.lost++
-		}
-		for _, r := range requests {
-			sum.longestWait = max(sum.longestWait, r.wait().length())
-		}
-	}
-	return sum
-}
-
-func (w *world) total() tally { return w.tally(0, forever) }
-
-func (sum tally) wantUnpaid(t *testing.T, atMost int) {
-	t.Helper()
-	if sum.unpaid > atMost || sum.payments == 0 {
-		t.Errorf("%d of %d payments never succeeded, want at most %d", sum.unpaid, sum.payments, atMost)
-	}
-}
-
-func (sum tally) wantLost(t *testing.T, atMost int) {
-	t.Helper()
-	if sum.lost > atMost || sum.payments == 0 {
-		t.Errorf("%d of %d payments were lost for good, want at most %d", sum.lost, sum.payments, atMost)
-	}
-}
-
-func (sum tally) wantWait(t *testing.T, atMost time.Duration) {
-	t.Helper()
-	if sum.longestWait > atMost || sum.payments == 0 {
-		t.Errorf("one of %d payments waited for %v, want at most %v", sum.payments, sum.longestWait, atMost)
-	}
-}
-
 func TestOrdinaryDay(t *testing.T) {
-	sum := run(t, scenario{Instances: 3, TwoHosts: true, Pages: true, Until: 10 * sec}).total()
-	sum.wantUnpaid(t, 0)
-	sum.wantWait(t, slack)
+	w := run(t, scenario{Instances: 3, TwoHosts: true, Pages: true, Until: 10 * sec})
+	w.wantUnpaid(0)
+	w.wantWait(slack)
 }
 
 func TestBriefOutageFailsNothing(t *testing.T) {
 	for _, k := range []kind{storeDown, storeSilent, storeFrozen, storeLosesReplies, storeReadOnly, storeLostReplica, serviceStopped, paused} {
 		t.Run(string(k), func(t *testing.T) {
-			run(t, scenario{Workers: 20, Faults: []fault{k.at(3*sec, 6*sec)}}).total().wantUnpaid(t, 0)
+			run(t, scenario{Workers: 20, Faults: []fault{k.at(3*sec, 6*sec)}}).wantUnpaid(0)
 		})
 	}
 }
 
 func TestGatewayOutageCostsOnePayment(t *testing.T) {
-	run(t, scenario{Faults: []fault{answers502.at(3*sec, 30*sec)}}).total().wantLost(t, 1)
+	run(t, scenario{Faults: []fault{answers502.at(3*sec, 30*sec)}}).wantLost(1)
 }
 
 func TestResendRecoversFromCrash(t *testing.T) {
-	run(t, scenario{Resend: true, Faults: []fault{serviceCrashed.at(3*sec, 5*sec)}}).total().wantUnpaid(t, 0)
+	run(t, scenario{Resend: true, Faults: []fault{serviceCrashed.at(3*sec, 5*sec)}}).wantUnpaid(0)
 }
 
 func TestKilledInstanceLosesNoWaitingKey(t *testing.T) {
-	run(t, scenario{Retries: 5, Workers: 50, Faults: []fault{serviceStopped.at(3*sec, 7*sec), killed.at(6*sec, 8*sec)}}).total().wantUnpaid(t, 0)
+	run(t, scenario{Retries: 5, Workers: 50, Faults: []fault{serviceStopped.at(3*sec, 7*sec), killed.at(6*sec, 8*sec)}}).wantUnpaid(0)
 }
 
 // Some requests meet both outages of the store, and wait in the backlog between them.
 func TestBacklogDoesNotUseUpTimeForStore(t *testing.T) {
-	run(t, scenario{Work: sec, Faults: []fault{paused.at(3*sec, 20*sec), storeDown.at(21*sec, 22*sec), storeDown.at(28*sec, 29*sec)}})
+	run(t, scenario{Work: sec, Interval: 200 * ms, Faults: []fault{
+		paused.at(3*sec, 20*sec), storeDown.at(21*sec, 22*sec), storeDown.at(27*sec, 28*sec), storeDown.at(30*sec, 31*sec),
+	}}).wantUnpaid(0)
 }
 
 // While a request holds its claim, no record of its key can appear and expire unseen.
@@ -102,10 +49,78 @@ func TestNoTrialWhilePortIsClosed(t *testing.T) {
 }
 
 func TestPauseRestartsTimeForService(t *testing.T) {
-	run(t, scenario{Faults: []fault{serviceStopped.at(3*sec, 15*sec), pauseInterrupted.at(6*sec, 12*sec)}}).total().wantUnpaid(t, 0)
+	run(t, scenario{Faults: []fault{serviceStopped.at(3*sec, 15*sec), pauseInterrupted.at(6*sec, 12*sec)}}).wantUnpaid(0)
 }
 
 // The dials fail when the store is down, so the first attempts to release their claims fail too.
 func TestFailedReleaseIsRepeated(t *testing.T) {
-	run(t, scenario{Faults: []fault{packetsDropped.at(3*sec, 12*sec), storeDown.at(7*sec, 10*sec)}}).total().wantLost(t, 0)
+	run(t, scenario{Faults: []fault{packetsDropped.at(3*sec, 12*sec), storeDown.at(7*sec, 10*sec)}}).wantLost(0)
+}
+
+func TestStoreMayRestartDuringPause(t *testing.T) {
+	run(t, scenario{Faults: []fault{paused.at(3*sec, 30*sec), storeDown.at(4*sec, 28*sec)}}).wantUnpaid(0)
+}
+
+// A request finds the claim of its own failed call, which must not look like a duplicate.
+func TestOwnClaimIsNoDuplicate(t *testing.T) {
+	run(t, scenario{Reject: true, Workers: 50, Faults: []fault{storeLostReplica.at(3*sec, 7*sec)}}).wantUnpaid(0)
+}
+
+func TestDuplicateOfVerySlowPaymentCanRetry(t *testing.T) {
+	run(t, scenario{Duplicates: true, Work: 100 * sec, Until: 5 * sec})
+}
+
+// Far more retries wait, one after another, than may wait at a time.
+func TestImpatientClientsGetTheirResponses(t *testing.T) {
+	run(t, scenario{MaxConcurrent: 16, Work: sec, Interval: sec, Timeout: 700 * ms, Retries: 1, Backoff: 10 * ms, Until: 30 * sec}).wantUnpaid(0)
+}
+
+// Duplicates wait for requests that can't connect, and take their keys over while the store misbehaves.
+func TestDuplicatesTakeOverDuringStoreFault(t *testing.T) {
+	for _, k := range []kind{storeDown, storeLosesReplies, storeFrozen, storeFlaky, storeSlow} {
+		for _, failOpen := range []bool{false, true} {
+			run(t, scenario{Instances: 2, FailOpen: failOpen, Work: 3 * sec, Timeout: 3 * sec, Retries: 3, Backoff: 10 * ms, Until: 7 * sec, Faults: []fault{
+				packetsDropped.at(3*sec, 9*sec), k.at(8500*ms, 10*sec).with(sec),
+			}})
+		}
+	}
+}
+
+// One instance executes duplicates of the keys that wait on the other, whose store fails for longer than the TTL.
+func TestRecordExpiresUnseen(t *testing.T) {
+	run(t, scenario{Instances: 2, Duplicates: true, TTL: 4 * sec, Faults: []fault{paused.at(3*sec, 15*sec).on(1), storeDown.at(3*sec, 14*sec).on(1)}})
+}
+
+// Likewise for duplicates that have seen their keys in progress. They must not fail open.
+func TestWaitingDuplicateNeverFailsOpen(t *testing.T) {
+	run(t, scenario{Instances: 2, FailOpen: true, TTL: 4 * sec, Work: 8 * sec, Duplicates: true, Until: 6 * sec, Faults: []fault{storeDown.at(9*sec, 20*sec).on(1)}})
+}
+
+func TestClaimThatArrivesLateIsRolledBack(t *testing.T) {
+	run(t, scenario{Timeout: sec, Faults: []fault{storeDelaysCalls.at(3*sec, 4*sec)}}).wantLost(0)
+}
+
+func TestPauseIgnoresWrongHealthPath(t *testing.T) {
+	run(t, scenario{Pages: true, Until: 6 * sec, Faults: []fault{healthPathBroken.at(0, 70*sec), paused.at(3*sec, 5*sec)}})
+}
+
+// Retries wait for claims that another instance can't roll back yet. Their own polls then fail and are rolled back,
+// which must not free the claims that they get afterward.
+func TestRollbackSparesLaterClaim(t *testing.T) {
+	run(t, scenario{Instances: 2, Work: 3 * sec, Timeout: 6 * sec, Retries: 2, Until: 4 * sec, Faults: []fault{
+		storeLostReplica.at(3*sec, 13*sec).on(1), storeLosesReplies.at(11500*ms, 12*sec).on(2),
+	}})
+}
+
+// The store and the service share a database. Only the payments from before the store froze are lost.
+func TestLateClaimsWaitForFailedService(t *testing.T) {
+	run(t, scenario{Work: sec, Faults: []fault{answers500.at(3*sec, 8*sec), storeFrozen.at(3200*ms, 5*sec)}}).wantLost(3)
+}
+
+// Clients hang up in the first backlog. If their turns stayed taken, the second backlog would be slow.
+func TestClientsThatHangUpLeaveBacklog(t *testing.T) {
+	r := run(t, scenario{Work: 10 * ms, Timeout: 4 * sec, Faults: []fault{
+		paused.at(3*sec, 6*sec), storeSlow.at(7*sec, 12*sec).with(sec), pauseInterrupted.at(30*sec, 33*sec),
+	}})
+	r.since(32800 * ms).wantWait(sec)
 }

@@ -23,7 +23,7 @@ func generate(seed uint64) scenario {
 	oneIn := func(n int) bool { return r.IntN(n) == 0 }
 	g := generator{random: r, edges: []time.Duration{3 * sec}, scenario: scenario{
 		Seed: seed, Instances: pick(r, 1, 1, 2, 3), NoHealthPath: oneIn(3), MaxConcurrent: pick(r, 0, 0, 0, 16),
-		TTL: pick(r, 0, 0, 0, 4*sec), FailOpen: oneIn(6), Resend: oneIn(5), Work: pick(r, 10*ms, 200*ms, sec),
+		TTL: pick(r, 0, 0, 0, 4*sec), FailOpen: oneIn(6), Reject: oneIn(6), Resend: oneIn(5), Work: pick(r, 10*ms, 200*ms, sec),
 		Timeout: pick(r, 0, 0, 2*sec, 10*sec), Retries: pick(r, 0, 2, 5), Backoff: pick(r, 10*ms, sec, sec, 8*sec),
 		Duplicates: !oneIn(3), TwoHosts: oneIn(3), Pages: oneIn(3),
 	}}
@@ -44,15 +44,11 @@ func (g *generator) addIncident() {
 	to := from + g.about(100*ms, 400*ms, sec, sec, 3*sec, 3*sec, 4*sec, 4*sec, 8*sec, 8*sec, 30*sec)
 	switch r.IntN(13) {
 	case 0, 1, 2, 3, 4:
-		f := pick(r, storeFaults...).at(from, to).on(pick(r, 0, 0, 1))
-		if f.kind == storeSlow {
-			f.amount = g.about(30*ms, 300*ms, 1500*ms)
-		}
-		g.add(f)
+		g.add(pick(r, storeDown, storeSilent, storeFrozen, storeSlow, storeLosesReplies, storeFlaky, storeReadOnly, storeLostReplica).at(from, to).on(pick(r, 0, 0, 1)))
 	case 5, 6:
 		g.addRestart(from, to)
 	case 7, 8:
-		g.add(pick(r, answers500, answers502, serviceFull, secondHostDown, backendSilent).at(from, to))
+		g.add(pick(r, answers500, answers502, serviceFull, secondHostDown, backendSilent, dnsSlow, healthPathBroken).at(from, to))
 	case 9, 10:
 		g.add(pick(r, paused, paused, pauseInterrupted).at(from, to+g.Work).with(pick(r, 0, 0, 6*sec)))
 		if r.IntN(2) == 0 {
@@ -74,6 +70,9 @@ func (g *generator) addRestart(from, to time.Duration) {
 }
 
 func (g *generator) add(f fault) {
+	if f.kind == storeSlow || f.kind == dnsSlow {
+		f.amount = g.about(30*ms, 300*ms, 1500*ms)
+	}
 	g.Faults = append(g.Faults, f)
 	g.edges = append(g.edges, f.from, f.to)
 }
@@ -96,7 +95,7 @@ func shrink(s scenario, fails func(scenario) bool) scenario {
 	for field, value := range reflect.ValueOf(s).Fields() {
 		simpler := s
 		reflect.ValueOf(&simpler).Elem().FieldByIndex(field.Index).SetZero()
-		if field.Name != "Seed" && !value.IsZero() && fails(simpler) {
+		if field.Name != "Seed" && !value.IsZero() && simpler.validate() == nil && fails(simpler) {
 			return shrink(simpler, fails)
 		}
 	}

@@ -44,6 +44,7 @@ type request struct {
 	dials  list[*dial]
 	left   time.Duration // when the client got its response or hung up
 	result string        // an error code of the proxy, a status, or hungUp
+	status int
 	body   string
 }
 
@@ -66,6 +67,7 @@ type storeCall struct {
 	span
 	in      *instance
 	action  action
+	found   driver.State // of the entry that a read or a conflict returned
 	err     error
 	applied time.Duration // when the write took effect, which can be after the call; or 0
 }
@@ -97,9 +99,10 @@ type probe struct {
 
 // A pause is what the operator sees of a pause.
 type pause struct {
-	span           // the longest that requests can have been stopped
-	granted   span // when it was safe to restart the service; zero if the pause failed
-	abandoned bool // it was granted, and then expired or was interrupted
+	span                    // the longest that requests can have been stopped
+	granted   span          // when it was safe to restart the service; zero if the pause failed
+	restarted time.Duration // when the operator's command ended
+	abandoned bool          // it was granted, and then expired or was interrupted
 }
 
 // lost reports whether the operation has not run, and no retry can run it.
@@ -125,8 +128,14 @@ func (r *request) isAlone() bool {
 	return !r.op.requests.has(func(other *request) bool { return other != r && other.touches(r.span) })
 }
 
-// isOnly reports whether r was the only request for its key until it ended.
-func (r *request) isOnly() bool { return r.op.requests.all()[0] == r && r.isAlone() }
+// isAloneOnInstance is like isAlone, but ignores other instances. If it is true, r has made all of r.calls itself,
+// apart from background writes.
+func (r *request) isAloneOnInstance() bool {
+	return !r.op.requests.has(func(other *request) bool { return other != r && other.in == r.in && other.touches(r.span) })
+}
+
+// isSoleAttempt reports whether r was the only request for its key until it ended.
+func (r *request) isSoleAttempt() bool { return r.op.requests.all()[0] == r && r.isAlone() }
 
 // calls returns the store calls that r's instance began for the key while r ran.
 func (r *request) calls() []*storeCall {
@@ -145,9 +154,14 @@ func (r *request) wait() span {
 	return r.span
 }
 
-// crowd returns how many requests were in the instance at some time during r, including r.
-func (r *request) crowd() int {
-	return len(r.in.requests.where(func(other *request) bool { return other.touches(r.span) }))
+// peakLoad returns the most requests that were in the instance at one time during r, including r.
+func (r *request) peakLoad() (peak int) {
+	var running []*request
+	for _, next := range r.in.requests.where(func(other *request) bool { return other.touches(r.span) }) {
+		running = append(slices.DeleteFunc(running, func(other *request) bool { return other.to < next.from }), next)
+		peak = max(peak, len(running))
+	}
+	return peak
 }
 
 // isResend reports whether d repeats a request whose outcome was unknown to the proxy.
@@ -160,12 +174,13 @@ func (d *delivery) isResend() bool {
 
 // dialTime returns how long d's own connection took to open, or 0 if it reused one.
 func (d *delivery) dialTime() time.Duration {
-	for _, own := range d.request.dials.all() {
-		if own.to == d.from && own.err == nil {
-			return own.length()
+	began := d.from
+	for _, own := range slices.Backward(d.request.dials.all()) {
+		if own.to == began {
+			began = own.from
 		}
 	}
-	return 0
+	return d.from - began
 }
 
 // An event is a line of the history. Every event is kept, because a failure may not happen again.

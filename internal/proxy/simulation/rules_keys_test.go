@@ -3,6 +3,7 @@ package simulation
 import (
 	"net/http"
 	"slices"
+	"strconv"
 	"time"
 
 	"idemproxy/internal/store/driver"
@@ -23,7 +24,7 @@ func (w *world) checkAtMostOnce(op *operation) {
 		expiredBeforeArrival := hasExpired && recording.applied+w.TTL <= r.from+slack
 		expiredBeforeRead := hasExpired && recording.applied <= r.from+slack && r.hadStoreFault()
 		if !released && !resent && !expiredBeforeArrival && !expiredBeforeRead {
-			r.violates("ran twice")
+			r.report("ran twice")
 		}
 	}
 }
@@ -35,18 +36,23 @@ func (d *delivery) checkClaimed() {
 	if d.guarded {
 		acknowledged := func(c *storeCall) bool { return c.action == claim && c.applied != 0 && c.err == nil && c.to <= d.from }
 		if !slices.ContainsFunc(r.calls(), acknowledged) {
-			r.violates("forwarded without a claim")
+			r.report("forwarded without a claim")
+		}
+		if c := r.op.lastWrite(release, d.to); c != nil && c.applied > d.from {
+			r.report("key freed while its request ran")
 		}
 		return
 	}
 	recording := r.op.lastWrite(record, r.from)
 	isCompleted := recording != nil && d.from < recording.applied+in.TTL
-	readsWork := in.faultsIn(r.extendBack(storeTimeout+probeLag), storeDown, storeSilent, storeFrozen, storeSlow, storeLosesReplies, storeFlaky) == nil
+	readsWork := in.faultsIn(r.extendBack(storeTimeout+probeLag), storeDown, storeSilent, storeFrozen, storeSlow, storeLosesReplies, storeDelaysCalls, storeFlaky) == nil
 	switch {
 	case !in.FailOpen, !r.hadStoreFault() && !r.hadLongStoreOutage():
-		r.violates("forwarded without a claim")
+		r.report("forwarded without a claim")
+	case r.isAloneOnInstance() && slices.ContainsFunc(r.calls(), func(c *storeCall) bool { return c.action != release && c.found == driver.Claimed }):
+		r.report("failed open after it had found its key in progress")
 	case isCompleted && readsWork:
-		r.violates("failed open although the record was readable")
+		r.report("failed open although the record was readable")
 	}
 }
 
@@ -57,10 +63,10 @@ func (r *request) checkResponse() {
 	switch r.result {
 	case "200":
 		if r.body != op.key || op.executions() == 0 {
-			r.violates("wrong response")
+			r.report("wrong response")
 		}
 		if op.lastWrite(record, r.to) == nil && !r.hadStoreFault() && !r.hadLongStoreOutage() {
-			r.violates("delivered before it was recorded")
+			r.report("delivered before it was recorded")
 		}
 	case "outcome_unknown", "upstream_failed":
 		serviceFailed := op.deliveries.has(func(d *delivery) bool { return d.from <= r.to && d.status != http.StatusOK })
@@ -68,26 +74,39 @@ func (r *request) checkResponse() {
 			return c.action == claim && c.applied != 0 && c.in.mayHaveLostLease(span{c.from, r.to})
 		})
 		if !serviceFailed && !holderFailed {
-			r.violates("unknown outcome without a reason")
+			r.report("unknown outcome without a reason")
+		}
+	case hungUp, "in_progress", "overloaded", "store_unavailable", "upstream_unreachable": // see rules_waits_test.go
+	default:
+		if !op.deliveries.has(func(d *delivery) bool { return strconv.Itoa(d.status) == r.result }) {
+			r.report("unexpected response " + r.result)
 		}
 	}
 }
 
 // checkFinalState requires that a key that was never sent ends up free, and that a success ends up recorded.
 func (w *world) checkFinalState(op *operation) {
-	abandoned := op.calls.has(func(c *storeCall) bool {
-		stoppedTrying := c.in.timeWithoutStore(span{c.from, forever}) > w.lease()+w.TTL
-		return c.action == claim && c.applied != 0 && (stoppedTrying || c.in.exitedUncleanly(forever))
-	})
+	abandoned := op.requests.has((*request).mayHaveAbandonedClaim)
 	sent := op.deliveries.where(func(d *delivery) bool { return d.guarded && d.status != http.StatusUnauthorized })
-	takenOver := w.Resend && op.calls.has(func(c *storeCall) bool { return c.in.mayHaveLostLease(span{c.from, forever}) })
 	switch {
-	case abandoned, takenOver:
-	case sent == nil && op.finalState != driver.Free:
-		op.requests.all()[0].violates("held although never sent")
+	case abandoned:
+	case sent == nil && op.finalState != driver.Free: // an expired claim stays for unknown_ttl, whatever the TTL is
+		op.requests.all()[0].report("held although never sent")
 	case sent != nil && sent[len(sent)-1].status == http.StatusOK && op.lastWrite(record, forever) == nil:
-		sent[0].request.violates("response never recorded")
+		sent[0].request.report("response never recorded")
 	}
+}
+
+// mayHaveAbandonedClaim reports whether r's instance may have had no chance to end a claim that r made.
+func (r *request) mayHaveAbandonedClaim() bool {
+	in := r.in
+	if !r.hadStoreFault() {
+		return in.exitedUncleanly(r.to + slack)
+	}
+	afterward := span{r.from, forever} // the instance keeps trying in the background
+	stoppedTrying := in.timeWithoutStore(afterward) > in.lease()+in.TTL
+	takenOver := in.Resend && in.mayHaveLostLease(afterward)
+	return in.exitedUncleanly(forever) || stoppedTrying || takenOver
 }
 
 // mayHaveLostLease reports whether the instance may have been unable to renew a claim during a period. It renews

@@ -15,7 +15,7 @@ func (d *delivery) checkNotPaused() {
 		running.to = min(d.to, d.request.left)
 	}
 	if d.request.in.pauses.has(func(p pause) bool { return p.granted.overlap(running) > 0 }) && !d.request.hadShutdown() {
-		d.request.violates("ran during a pause")
+		d.request.report("ran during a pause")
 	}
 }
 
@@ -30,7 +30,7 @@ func (d *delivery) checkNotKnownDown() {
 		return
 	}
 	isTrial := in.NoHealthPath && !slices.ContainsFunc(d.earlierLosses(), func(earlier *delivery) bool {
-		return earlier.from > since+slack && earlier.request.from > d.from-firstTrial
+		return earlier.from > since+slack && earlier.request.from > d.from-trialInterval
 	})
 	pathSeemsDeleted := d.status == http.StatusNotFound && in.probes.has(func(p *probe) bool {
 		return p.status == http.StatusNotFound && p.to <= d.from && !in.passedBetween(r.host, span{p.to, d.from}) &&
@@ -44,27 +44,28 @@ func (d *delivery) checkNotKnownDown() {
 		evidence = "a new 404"
 	case d.dialTime() > 0:
 		evidence = "a slow dial"
-	case r.in.pauses.has(func(p pause) bool { return p.touches(span{since, d.from}) }):
+	case r.in.pauses.has(func(p pause) bool { return p.abandoned && p.touches(span{since, d.from}) }):
 		evidence = "an abandoned pause"
-	case r.hadStoreFault():
+	case slices.ContainsFunc(r.calls(), func(c *storeCall) bool { return c.length() > slack }):
 		evidence = "a late claim"
 	case in.TwoHosts && evidence == "a refused connection":
 		evidence = "a failed start on another host"
 	}
-	r.violates("sent to a service that is down, after " + evidence)
+	r.report("sent to a service that is down, after " + evidence)
 }
 
-// checkOutageNoticed requires that failures lead to a probe. After false alarms, the proxy skips up to seven.
+// checkOutageNoticed requires that failures lead to a probe. After false alarms, the proxy skips up to seven unknown
+// outcomes and seven 500s between two probes.
 func (d *delivery) checkOutageNoticed() {
 	if !d.isLostToOutage() || d.status == http.StatusNotFound {
 		return
 	}
-	const enough = 16
+	const enough = 2 * (7 + 1)
 	earlier := slices.DeleteFunc(d.earlierLosses(), func(e *delivery) bool { return e.to > d.from-probeLag })
 	during := span{d.cause.from, d.from}
 	probed := d.request.in.probes.has(func(p *probe) bool { return p.host == d.request.host && during.covers(p.span) })
 	if len(earlier) >= enough && !probed && d.request.in.faultsIn(during, packetsDropped, backendSilent) == nil {
-		d.request.violates("outage not noticed")
+		d.request.report("outage not noticed")
 	}
 }
 
@@ -146,14 +147,14 @@ func (in *instance) refusals() (times []time.Duration) {
 // isClaimedAt reports whether r has just claimed a new key from a healthy store.
 func (r *request) isClaimedAt(now time.Duration) bool {
 	c := r.op.lastWrite(claim, now)
-	return c != nil && c.err == nil && now-c.from < slack && r.isOnly() && now <= r.wait().to
+	return c != nil && c.err == nil && now-c.from < slack && r.isSoleAttempt() && now <= r.wait().to
 }
 
 // checkNoOverload requires that a backlog does not overrun a service with most of its capacity to spare. The service
 // must have room for the requests that are documented to skip the backlog.
 func (d *delivery) checkNoOverload() {
 	if d.busyWith != nil && !d.skipsBacklog() && !slices.ContainsFunc(d.busyWith, (*delivery).skipsBacklog) {
-		d.request.violates("lost to a backlog that overran the service")
+		d.request.report("lost to a backlog that overran the service")
 	}
 }
 
@@ -161,7 +162,7 @@ func (d *delivery) skipsBacklog() bool {
 	r := d.request
 	failedOpen := !d.guarded
 	slowDial := d.dialTime() > 0 // such connections open together, as they would without the proxy
-	return failedOpen || slowDial || d.isResend() || r.hadNoRoom() || r.isUnrecognizedRetry()
+	return failedOpen || slowDial || d.isResend() || r.mayHaveHitLimit() || r.isUnrecognizedRetry()
 }
 
 // isUnrecognizedRetry reports whether r may be a retry that looks like a new key, because the earlier attempts

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"time"
+
+	"idemproxy/internal/store/driver"
 )
 
 // checkPage requires that only a pause or the service itself can delay an unguarded request.
@@ -15,9 +17,9 @@ func (r *request) checkPage() {
 	switch {
 	case r.hadServiceFault(), r.hadShutdown():
 	case r.result != "200" && r.result != hungUp:
-		r.violates("page failed")
+		r.report("page failed")
 	case r.length() > slack && !r.hadPause():
-		r.violates("page delayed")
+		r.report("page delayed")
 	}
 }
 
@@ -25,7 +27,7 @@ func (r *request) checkPage() {
 // whatever other keys are doing. After a failure, it may wait briefly for a probe, and then for its turn.
 func (r *request) checkNoNeedlessWait() {
 	in, arrival := r.in, span{r.from, r.from + probeGrace}
-	if !r.isOnly() || r.host == unknownHost || in.lastDisturbance(arrival.to) >= r.from || r.hadShutdown() {
+	if !r.isSoleAttempt() || r.host == unknownHost || in.lastDisturbance(arrival.to) >= r.from || r.hadShutdown() {
 		return
 	}
 	limit := slack
@@ -33,7 +35,7 @@ func (r *request) checkNoNeedlessWait() {
 		limit += probeGrace + backlogLimit(probeGrace)
 	}
 	if r.wait().length() > limit && in.lastDisturbance(r.from+limit) < r.from {
-		r.violates("queued although nothing had delayed it")
+		r.report("queued although nothing had delayed it")
 	}
 }
 
@@ -60,29 +62,29 @@ func (r *request) checkEndsInTime() {
 		faults := in.faultsIn(period.extendBack(storeTimeout), slices.Concat(storeFaults, serviceFaults)...)
 		return wait.to > period.to && len(faults) == 1 && faults[0].covers(period) && slices.Contains(kinds, faults[0].kind)
 	}
-	if r.isOnly() && !r.hadPause() && r.host != unknownHost {
+	if r.isSoleAttempt() && !r.hadPause() && r.host != unknownHost {
 		if outlasts(r.storeLimit()+storeTimeout, storeSilent, storeFrozen) || outlasts(r.storeLimit(), storeDown) {
-			r.violates("waited too long for the store")
+			r.report("waited too long for the store")
 		}
 		if outlasts(r.storeLimit()+storeTimeout, storeLostReplica) || outlasts(r.storeLimit(), storeReadOnly) {
-			r.violates("waited too long for a store that only reads")
+			r.report("waited too long for a store that only reads")
 		}
-		if outlasts(outageTimeout+lastDial, serviceStopped, serviceCrashed, packetsDropped, answers500, answers502, serviceFull) {
-			r.violates("waited too long for the service")
+		if outlasts(outageTimeout+dialGrace, serviceStopped, serviceCrashed, packetsDropped, answers500, answers502, serviceFull) {
+			r.report("waited too long for the service")
 		}
 	}
 
 	// Whatever has happened, only the backlog or another request with the key can delay r afterward.
 	recovered := max(in.lastDisturbance(wait.to), r.from) + probeGrace
 	limit := backlogLimit(recovered - r.op.requests.all()[0].from)
-	if !r.isOnly() {
+	if !r.isSoleAttempt() {
 		limit += inFlightWait
 	}
 	if wait.to > recovered+limit {
-		r.violates("waited too long in the backlog")
+		r.report("waited too long in the backlog")
 	}
 	if r.result == hungUp && wait.to > r.left+slack && r.dials.all() == nil && !r.hadStoreFault() {
-		r.violates("kept waiting after its client had left")
+		r.report("kept waiting after its client had left")
 	}
 }
 
@@ -98,36 +100,77 @@ func (r *request) checkGivesUpNoEarlier() {
 	}
 	switch r.result {
 	case "overloaded":
-		if !r.hadNoRoom() {
-			r.violates("overloaded without a reason")
-		}
-	case "in_progress":
-		if r.isOnly() && !r.hadStoreFault() {
-			r.violates("in progress without a duplicate")
+		if !r.mayHaveHitLimit() {
+			r.report("overloaded without a reason")
 		}
 	case "upstream_unreachable":
 		switch {
-		case !r.hadServiceFault() && !r.hadNoRoom():
-			r.violates("blamed a healthy service")
-		case r.hadNoRoom(), mayHaveLostClaim:
+		case !r.hadServiceFault() && !r.mayHaveHitLimit():
+			r.report("blamed a healthy service")
+		case r.mayHaveHitLimit(), mayHaveLostClaim:
 		case r.length() < outageTimeout:
-			r.violates("gave up on the service early")
+			r.report("gave up on the service early")
 		case r.lastPause().length() >= outageTimeout && r.to-r.lastPause().to < outageTimeout:
-			r.violates("gave up on the service early, after a long pause")
+			r.report("gave up on the service early, after a long pause")
 		case r.to-r.lastPause().to < outageTimeout:
-			r.violates("gave up on the service early, after a short pause")
+			r.report("gave up on the service early, after a short pause")
 		}
 	case "store_unavailable":
+		tooManyWaiting := r.peakLoad() > in.MaxConcurrent/4
+		waitedInFull := in.timeWithoutStore(span{max(r.from, r.lastPause().to), r.to}) >= r.storeLimit()
 		switch {
 		case r.hadLongStoreOutage():
 		case !r.hadStoreFault():
-			r.violates("blamed a healthy store")
-		case mayHaveLostClaim, in.FailOpen, r.crowd() > in.MaxConcurrent/4:
-		case in.timeWithoutStore(span{max(r.from, r.lastPause().to), r.to}) >= r.storeLimit():
+			r.report("blamed a healthy store")
+		case mayHaveLostClaim, in.FailOpen, tooManyWaiting, waitedInFull:
 		case r.isAlone() && !r.hadPause() && !r.hadServiceFault():
-			r.violates("gave up on the store early")
+			r.report("gave up on the store early")
 		default:
-			r.violates("gave up on the store early, after another wait")
+			r.report("gave up on the store early, after another wait")
+		}
+	}
+}
+
+// checkDuplicate requires that only a simultaneous duplicate gets 409, which most clients treat as final. A retry
+// waits for the response instead, and gets it promptly.
+func (r *request) checkDuplicate() {
+	in := r.in
+	isSimultaneous := r.op.requests.has(func(other *request) bool {
+		seemsConnected := other.left >= r.from || other.hadStoreFault() || other.hadShutdown()
+		isRecent := r.from-other.from <= simultaneous || in.Resend // the proxy's own retry counts as a new request
+		return other != r && other.from <= r.to && (in.Reject || seemsConnected && isRecent)
+	})
+	tooManyWaiting := func() bool { return r.peakLoad() > in.MaxConcurrent/2 }
+	switch {
+	case r.result != "in_progress":
+	case r.status == http.StatusConflict:
+		if !isSimultaneous || r.length() >= inFlightWait && !r.hadPause() && !r.hadServiceFault() {
+			r.report("got 409 without a simultaneous duplicate")
+		}
+	case r.length() < inFlightWait && !r.hadStoreFault() && !r.hadShutdown() && !tooManyWaiting():
+		r.report("gave up on the first request early")
+	}
+
+	recording := r.op.lastWrite(record, r.to-duplicatePoll-slack)
+	if calls := r.calls(); recording != nil && recording.applied > r.from && calls != nil && calls[0].found == driver.Claimed {
+		if r.op.lastWrite(release, r.to) == nil && !r.hadStoreFault() && !r.hadServiceFault() && !r.hadShutdown() {
+			r.report("kept waiting after the response was recorded")
+		}
+	}
+}
+
+// checkPausesEnd requires that a pause ends soon after the service is ready. A health_path that has failed from the
+// start says nothing about that.
+func (in *instance) checkPausesEnd() {
+	for _, p := range in.pauses.where(func(p pause) bool { return p.restarted != 0 }) {
+		ready := p.restarted
+		for _, f := range in.faultsIn(p.span, serviceFaults...) {
+			if knownToBeWrong := f.kind == healthPathBroken && f.from == 0 && p.from > 2*in.Work; !knownToBeWrong {
+				ready = max(ready, f.noticedEnd())
+			}
+		}
+		if p.to > ready+probeLag {
+			in.violations.add(violation{name: "pause outlasted the restart", subject: p.from.String()})
 		}
 	}
 }
@@ -145,15 +188,15 @@ func (r *request) lastPause() (last span) {
 // checkWaitsWithoutClaim requires that a new key is not claimed while it waits, because a crash would then lose it.
 // Only a claim that the store has granted late may wait.
 func (r *request) checkWaitsWithoutClaim() {
-	if !r.isOnly() || r.hadStoreFault() || r.hadShutdown() {
+	if !r.isSoleAttempt() || r.hadStoreFault() || r.hadShutdown() {
 		return
 	}
 	if all := r.deliveries(); all != nil && all[0].guarded {
-		if c := r.op.lastWrite(claim, all[0].from); c != nil && all[0].from-all[0].dialTime()-c.to > slack && !r.hadNoRoom() {
+		if c := r.op.lastWrite(claim, all[0].from); c != nil && all[0].from-all[0].dialTime()-c.to > slack && !r.mayHaveHitLimit() {
 			if r.hadServiceFault() && c.from-r.from > slack {
-				r.violates("waited with its claim, after a wait for a probe")
+				r.report("waited with its claim, after a wait for a probe")
 			} else {
-				r.violates("waited with its claim")
+				r.report("waited with its claim")
 			}
 		}
 	}
@@ -162,7 +205,7 @@ func (r *request) checkWaitsWithoutClaim() {
 			// A probe or a dial from before the fault can end the wait once more.
 			known := func(at time.Duration) bool { return f.from+slack < at && at < d.from-slack }
 			if slices.ContainsFunc(r.in.refusals(), known) {
-				r.violates("claimed although the port is known to be closed")
+				r.report("claimed although the port is known to be closed")
 			}
 		}
 	}
@@ -172,13 +215,13 @@ func (r *request) checkWaitsWithoutClaim() {
 // request does not spin.
 func (r *request) checkStoreCalls() {
 	calls := slices.DeleteFunc(r.calls(), func(c *storeCall) bool { return c.action != read && c.action != claim && c.action != record })
-	if r.isOnly() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil && len(calls) > 2 {
-		r.violates("made more than two store calls")
+	if r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil && len(calls) > 2 {
+		r.report("made more than two store calls")
 	}
 	burst := 20 * len(r.op.requests.all())
 	for i := burst; i < len(calls); i++ {
 		if calls[i].to-calls[i-burst].to < time.Duration(burst)*ms {
-			r.violates("spun on the store")
+			r.report("spun on the store")
 			return
 		}
 	}
@@ -189,12 +232,12 @@ var nonzeroGauge = regexp.MustCompile(`\nidemproxy_(waiting|in_flight|unrecorded
 // checkRecovered requires that the faults have left nothing behind; see instance.inspect.
 func (in *instance) checkRecovered() {
 	for _, r := range in.requests.where(func(r *request) bool { return r.op.sender == fromInspector }) {
-		if all := r.deliveries(); len(all) != 1 || all[0].status != http.StatusOK || r.result != "200" {
-			r.violates("failed after the faults")
+		if r.result != "200" || r.wait().length() > probeGrace+backlogLimit(probeGrace) {
+			r.report("slow or failing after the faults")
 		}
 	}
-	if in.finalPause != nil {
-		in.violations.add(violation{name: "can't pause after the faults", subject: in.finalPause.Error()})
+	if in.pauseErr != nil {
+		in.violations.add(violation{name: "can't pause after the faults", subject: in.pauseErr.Error()})
 	}
 	if gauge := nonzeroGauge.FindString(in.finalMetrics); gauge != "" {
 		in.violations.add(violation{name: "gauge not zero after the faults", subject: gauge})

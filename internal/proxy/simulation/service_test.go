@@ -64,6 +64,9 @@ func (in *instance) serve(h *http.Request) (response string, due time.Duration) 
 	if !ok {
 		p := &probe{span: span{in.now(), in.now() + in.jitter(2*ms)}, host: h.Host}
 		p.status, _ = in.status(h.Host)
+		if p.status == http.StatusOK && in.fault(healthPathBroken).kind != "" {
+			p.status = http.StatusInternalServerError
+		}
 		in.probes.add(p)
 		in.log(nil, "instance %d probes %s: %d", in.number, p.host, p.status)
 		return formatResponse(p.status, "", ""), p.to

@@ -74,7 +74,7 @@ func (s storeClient) call(id driver.ID, a action, apply func() reply) (r reply, 
 	if err == nil {
 		r = <-replies
 	}
-	c.to, c.err = in.now(), err
+	c.to, c.found, c.err = in.now(), r.found.State, err
 	s.note(id, c, r)
 	return r, err
 }
@@ -92,6 +92,8 @@ func (s storeClient) fate(a action) (arrival, duration time.Duration, err error)
 		return oneWay, untilEnd + oneWay, nil
 	case f.kind == storeFrozen, f.kind == storeLostReplica && a != read:
 		return untilEnd, untilEnd + oneWay, nil
+	case f.kind == storeDelaysCalls:
+		return 10 * sec, forever, nil
 	case f.kind == storeSlow:
 		arrival = s.in.jitter(f.amount / 2)
 		return arrival, arrival + f.amount/2, nil
