@@ -69,7 +69,7 @@ type storeCall struct {
 	action  action
 	found   driver.State // of the entry that a read or a conflict returned
 	err     error
-	applied time.Duration // when the write took effect, which can be after the call; or 0
+	applied time.Duration // when it changed the state of the key, which can be after the call; or 0
 }
 
 // A dial is an attempt to connect to the service.

@@ -61,6 +61,7 @@ func (r result) wantFew(harm string, atMost int, isHarmed func(*operation) bool)
 			harmed = append(harmed, op)
 		}
 	}
+	r.t.Logf("%d of %d payments %s", len(harmed), len(r.payments), harm)
 	switch {
 	case len(r.payments) == 0:
 		r.t.Error("there were no payments")

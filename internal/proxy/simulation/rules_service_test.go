@@ -36,22 +36,9 @@ func (d *delivery) checkNotKnownDown() {
 		return p.status == http.StatusNotFound && p.to <= d.from && !in.passedBetween(r.host, span{p.to, d.from}) &&
 			(p.to <= d.from-outageTimeout || p.from <= since)
 	})
-	if isTrial || pathSeemsDeleted {
-		return
+	if !isTrial && !pathSeemsDeleted {
+		r.report("sent to a service that is down, after " + evidence)
 	}
-	switch {
-	case d.status == http.StatusNotFound:
-		evidence = "a new 404"
-	case d.dialTime() > 0:
-		evidence = "a slow dial"
-	case r.in.pauses.has(func(p pause) bool { return p.abandoned && p.touches(span{since, d.from}) }):
-		evidence = "an abandoned pause"
-	case slices.ContainsFunc(r.calls(), func(c *storeCall) bool { return c.length() > slack }):
-		evidence = "a late claim"
-	case in.TwoHosts && evidence == "a refused connection":
-		evidence = "a failed start on another host"
-	}
-	r.report("sent to a service that is down, after " + evidence)
 }
 
 // checkOutageNoticed requires that failures lead to a probe. After false alarms, the proxy skips up to seven unknown
@@ -85,15 +72,10 @@ func (d *delivery) isLostToOutage() bool {
 }
 
 // earlierLosses returns the new keys for d's host that the instance has lost to the same fault.
-func (d *delivery) earlierLosses() (losses []*delivery) {
-	for _, r := range d.request.in.requests.where(func(r *request) bool { return r.host == d.request.host }) {
-		for _, e := range r.deliveries() {
-			if e.cause == d.cause && e.from < d.from && e.guarded && !e.isResend() {
-				losses = append(losses, e)
-			}
-		}
-	}
-	return losses
+func (d *delivery) earlierLosses() []*delivery {
+	return d.request.in.deliveries.where(func(e *delivery) bool {
+		return e.request.host == d.request.host && e.cause == d.cause && e.from < d.from && e.guarded && !e.isResend()
+	})
 }
 
 func (in *instance) passedBetween(host string, period span) bool {
@@ -158,11 +140,27 @@ func (d *delivery) checkNoOverload() {
 	}
 }
 
+// checkCapacity requires that an instance never runs more new keys than upstream.capacity.
+func (d *delivery) checkCapacity() {
+	isNewKey := func(d *delivery) bool { return d.guarded && !d.isResend() }
+	in := d.request.in
+	if in.Capacity == 0 || !isNewKey(d) {
+		return
+	}
+	running := in.deliveries.where(func(other *delivery) bool { return other.from <= d.from && d.from < other.to && isNewKey(other) })
+	if len(running) > in.Capacity {
+		d.request.report("exceeded upstream.capacity")
+	}
+}
+
 func (d *delivery) skipsBacklog() bool {
 	r := d.request
 	failedOpen := !d.guarded
-	slowDial := d.dialTime() > 0 // such connections open together, as they would without the proxy
-	return failedOpen || slowDial || d.isResend() || r.mayHaveHitLimit() || r.isUnrecognizedRetry()
+	slowDial := d.dialTime() > 0                                        // such connections open together, as they would without the proxy
+	stalled := slices.ContainsFunc(r.calls(), func(c *storeCall) bool { // it waits only for as long as it was late
+		return c.err == nil && c.to <= d.from && c.length() > slack
+	})
+	return failedOpen || slowDial || stalled || d.isResend() || r.mayHaveHitLimit() || r.isUnrecognizedRetry()
 }
 
 // isUnrecognizedRetry reports whether r may be a retry that looks like a new key, because the earlier attempts

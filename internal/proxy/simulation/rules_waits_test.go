@@ -34,7 +34,7 @@ func (r *request) checkNoNeedlessWait() {
 	if in.probes.has(func(p *probe) bool { return p.touches(arrival) }) {
 		limit += probeGrace + backlogLimit(probeGrace)
 	}
-	if r.wait().length() > limit && in.lastDisturbance(r.from+limit) < r.from {
+	if r.wait().length() > limit && in.lastDisturbance(r.from+limit) < r.from && !r.mayHaveHitCapacity() {
 		r.report("queued although nothing had delayed it")
 	}
 }
@@ -46,6 +46,9 @@ func (in *instance) lastDisturbance(before time.Duration) (end time.Duration) {
 	}
 	for _, p := range in.pauses.where(func(p pause) bool { return p.from <= before }) {
 		end = max(end, p.to)
+		if p.abandoned { // new keys then wait as after a closed port
+			end = max(end, p.to+probeLag)
+		}
 	}
 	return end
 }
@@ -62,7 +65,7 @@ func (r *request) checkEndsInTime() {
 		faults := in.faultsIn(period.extendBack(storeTimeout), slices.Concat(storeFaults, serviceFaults)...)
 		return wait.to > period.to && len(faults) == 1 && faults[0].covers(period) && slices.Contains(kinds, faults[0].kind)
 	}
-	if r.isSoleAttempt() && !r.hadPause() && r.host != unknownHost {
+	if r.isSoleAttempt() && !r.hadPause() && r.host != unknownHost && in.Capacity == 0 { // a wait for a turn could come first
 		if outlasts(r.storeLimit()+storeTimeout, storeSilent, storeFrozen) || outlasts(r.storeLimit(), storeDown) {
 			r.report("waited too long for the store")
 		}
@@ -77,6 +80,9 @@ func (r *request) checkEndsInTime() {
 	// Whatever has happened, only the backlog or another request with the key can delay r afterward.
 	recovered := max(in.lastDisturbance(wait.to), r.from) + probeGrace
 	limit := backlogLimit(recovered - r.op.requests.all()[0].from)
+	if in.Capacity > 0 {
+		limit = capacityWait
+	}
 	if !r.isSoleAttempt() {
 		limit += inFlightWait
 	}
@@ -100,7 +106,7 @@ func (r *request) checkGivesUpNoEarlier() {
 	}
 	switch r.result {
 	case "overloaded":
-		if !r.mayHaveHitLimit() {
+		if timedOut := r.mayHaveHitCapacity() && r.length() >= capacityWait; !timedOut && !r.mayHaveHitLimit() {
 			r.report("overloaded without a reason")
 		}
 	case "upstream_unreachable":
@@ -108,12 +114,8 @@ func (r *request) checkGivesUpNoEarlier() {
 		case !r.hadServiceFault() && !r.mayHaveHitLimit():
 			r.report("blamed a healthy service")
 		case r.mayHaveHitLimit(), mayHaveLostClaim:
-		case r.length() < outageTimeout:
+		case r.to-max(r.from, r.lastPause().to) < outageTimeout:
 			r.report("gave up on the service early")
-		case r.lastPause().length() >= outageTimeout && r.to-r.lastPause().to < outageTimeout:
-			r.report("gave up on the service early, after a long pause")
-		case r.to-r.lastPause().to < outageTimeout:
-			r.report("gave up on the service early, after a short pause")
 		}
 	case "store_unavailable":
 		tooManyWaiting := r.peakLoad() > in.MaxConcurrent/4
@@ -123,10 +125,8 @@ func (r *request) checkGivesUpNoEarlier() {
 		case !r.hadStoreFault():
 			r.report("blamed a healthy store")
 		case mayHaveLostClaim, in.FailOpen, tooManyWaiting, waitedInFull:
-		case r.isAlone() && !r.hadPause() && !r.hadServiceFault():
-			r.report("gave up on the store early")
 		default:
-			r.report("gave up on the store early, after another wait")
+			r.report("gave up on the store early")
 		}
 	}
 }
@@ -162,7 +162,7 @@ func (r *request) checkDuplicate() {
 // checkPausesEnd requires that a pause ends soon after the service is ready. A health_path that has failed from the
 // start says nothing about that.
 func (in *instance) checkPausesEnd() {
-	for _, p := range in.pauses.where(func(p pause) bool { return p.restarted != 0 }) {
+	for _, p := range in.pauses.where(func(p pause) bool { return p.restarted != 0 && in.signal.kind == "" }) {
 		ready := p.restarted
 		for _, f := range in.faultsIn(p.span, serviceFaults...) {
 			if knownToBeWrong := f.kind == healthPathBroken && f.from == 0 && p.from > 2*in.Work; !knownToBeWrong {
@@ -193,11 +193,7 @@ func (r *request) checkWaitsWithoutClaim() {
 	}
 	if all := r.deliveries(); all != nil && all[0].guarded {
 		if c := r.op.lastWrite(claim, all[0].from); c != nil && all[0].from-all[0].dialTime()-c.to > slack && !r.mayHaveHitLimit() {
-			if r.hadServiceFault() && c.from-r.from > slack {
-				r.report("waited with its claim, after a wait for a probe")
-			} else {
-				r.report("waited with its claim")
-			}
+			r.report("waited with its claim")
 		}
 	}
 	for _, d := range r.dials.where(func(d *dial) bool { return d.err != nil && r.isClaimedAt(d.from) }) {
@@ -215,7 +211,7 @@ func (r *request) checkWaitsWithoutClaim() {
 // request does not spin.
 func (r *request) checkStoreCalls() {
 	calls := slices.DeleteFunc(r.calls(), func(c *storeCall) bool { return c.action != read && c.action != claim && c.action != record })
-	if r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil && len(calls) > 2 {
+	if r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil && len(calls) > 2 && !r.mayHaveHitCapacity() {
 		r.report("made more than two store calls")
 	}
 	burst := 20 * len(r.op.requests.all())

@@ -44,13 +44,15 @@ func (s *service) occupy(d *delivery, workers int) {
 	d.status, d.to, d.busyWith = http.StatusServiceUnavailable, d.from+ms, slices.Clone(s.running)
 }
 
+var statusOf = map[kind]int{answers404: 404, answers500: 500, answers502: 502, serviceFull: 503, healthPathBroken: 500, healthPathMissing: 404}
+
 // status returns how the service answers for a host now, and the fault that makes it fail, if any.
 func (in *instance) status(host string) (int, fault) {
 	switch f := in.fault(answers404, answers500, answers502, serviceFull); {
 	case host == unknownHost:
 		return http.StatusBadGateway, fault{}
 	case f.kind != "":
-		return map[kind]int{answers404: 404, answers500: 500, answers502: 502, serviceFull: 503}[f.kind], f
+		return statusOf[f.kind], f
 	}
 	if f := in.fault(secondHostDown); f.kind != "" && host == secondHost {
 		return http.StatusBadGateway, f
@@ -64,8 +66,8 @@ func (in *instance) serve(h *http.Request) (response string, due time.Duration) 
 	if !ok {
 		p := &probe{span: span{in.now(), in.now() + in.jitter(2*ms)}, host: h.Host}
 		p.status, _ = in.status(h.Host)
-		if p.status == http.StatusOK && in.fault(healthPathBroken).kind != "" {
-			p.status = http.StatusInternalServerError
+		if f := in.fault(healthPathBroken, healthPathMissing); f.kind != "" && p.status == http.StatusOK {
+			p.status = statusOf[f.kind]
 		}
 		in.probes.add(p)
 		in.log(nil, "instance %d probes %s: %d", in.number, p.host, p.status)
@@ -75,6 +77,7 @@ func (in *instance) serve(h *http.Request) (response string, due time.Duration) 
 	d := &delivery{request: r, guarded: h.Header.Get(chained.ClaimHeader) != "", operationID: h.Header.Get(policy.OperationHeader)}
 	in.execute(d)
 	r.op.deliveries.add(d)
+	in.deliveries.add(d)
 	in.log(r.op, "%s reaches the service (guarded: %v), which answers %d after %v", r.name, d.guarded, d.status, d.length().Round(ms))
 	switch {
 	case d.status == 0:

@@ -60,8 +60,9 @@ func (s storeClient) call(id driver.ID, a action, apply func() reply) (r reply, 
 	replies := make(chan reply, 1)
 	if arrival != forever {
 		time.AfterFunc(arrival, func() {
+			before := s.peek(id).Version()
 			r := apply()
-			if r.swapped {
+			if r.swapped && s.peek(id).Version() != before {
 				c.applied = in.now()
 			}
 			replies <- r

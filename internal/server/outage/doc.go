@@ -5,6 +5,8 @@
 // started; see connect.go. If the upstream accepts requests but fails them, as a gateway without a backend does,
 // probes detect the outage separately for each value of the Host header.
 //
+// The detector also decides when the upstream is ready after a pause; see restart.go.
+//
 // # How probing works
 //
 // A failed request starts a probe. If the probe fails too, the host is down, and its new keys wait until a probe
