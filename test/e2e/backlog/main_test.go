@@ -1,5 +1,5 @@
-// Package backlog checks that the proxy's own waits do no harm: the queue that drains a backlog gradually, and the
-// wait for an upstream that refuses connections.
+// Package backlog checks that the proxy's own waits do no harm: the queue that drains a backlog gradually or
+// enforces upstream.capacity, and the wait for an upstream that is not ready.
 package backlog
 
 import (
@@ -43,10 +43,10 @@ func wantPaid(t *testing.T, up *harness.Upstream, payments ...payment) {
 	}
 }
 
-// backlogSize keys that have arrived backlogInterval apart take five seconds to drain.
+// A key's time limit in the queue grows with its delay, so most keys of this backlog stay queued for over ten seconds.
 const (
 	backlogSize     = 50
-	backlogInterval = 200 * time.Millisecond
+	backlogInterval = 100 * time.Millisecond
 )
 
 // A service is an upstream and its proxy. It holds requests for /pay at a gate, because quick successes would empty
