@@ -56,15 +56,15 @@ func (w *world) pay(op *operation, host string, first int) {
 	}
 }
 
-// startStranger collects keys that have waited for a host that is down. At the end of f, it sends them all to the
-// main host, with wrong credentials.
+// startStranger collects keys that have waited for a host that is down. At the end of f, it sends them all to an
+// alias of the service, with wrong credentials. There they wait for a probe, so they form a backlog.
 func (w *world) startStranger(f fault) {
 	for at := f.from; at < f.to; at += 101 * ms {
 		op := w.newOperation(fromStranger)
 		w.at(at, func() {
 			w.current(1).send(op, unknownHost, 50*ms)
-			time.Sleep(f.to - w.now() + w.jitter(20*ms))
-			w.current(1).send(op, mainHost, 3*sec)
+			time.Sleep(f.to - w.now() + w.jitter(ms))
+			w.current(1).send(op, "alias.example", 10*sec)
 		})
 	}
 }
