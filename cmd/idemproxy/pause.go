@@ -24,6 +24,7 @@ The proxy queues new requests, waits for in-flight requests to finish, and resum
 COMMAND has run and the upstream is ready. It waits at most 5 seconds for unguarded GET and
 HEAD requests. COMMAND is not run if other requests take longer than half of the --for
 duration. The proxy also resumes if the full duration elapses or "idemproxy pause" exits.
+New keys then wait for the upstream as they do after a refused connection.
 
 A pause affects one instance. If several instances share the upstream, pause all of them.
 
@@ -37,7 +38,8 @@ and otherwise selects the local instance by server.listen. For other instances, 
 --control and --token-file.
 
 By default, the upstream is ready when a connection to it stays open for one second and
-upstream.health_path passes the probe. Without that setting, / must respond if it did before.
+upstream.health_path passes the probe, unless the proxy has found that path to be wrong.
+Without that setting, / must respond if it did before.
 With --ready, it is ready when the given path returns a status other than 404, 500, 502, 503,
 or 504. These requests have the Host of the latest guarded request that succeeded.
 

@@ -56,15 +56,18 @@ func (w *world) pay(op *operation, host string, first int) {
 	}
 }
 
-// startStranger collects keys that have waited for a host that is down. At the end of f, it sends them all to an
-// alias of the service, with wrong credentials. There they wait for a probe, so they form a backlog.
+// startStranger collects keys that have waited for a host that is down. At the end of f, it provokes a 502
+// on the main host, and sends all keys there during the probe that follows. They form a backlog, and then get 401.
 func (w *world) startStranger(f fault) {
+	poison := w.newOperation(fromStranger)
+	poison.isPoison = true
+	w.at(f.to, func() { w.current(1).send(poison, mainHost, sec) })
 	for at := f.from; at < f.to; at += 101 * ms {
 		op := w.newOperation(fromStranger)
 		w.at(at, func() {
 			w.current(1).send(op, unknownHost, 50*ms)
-			time.Sleep(f.to - w.now() + w.jitter(ms))
-			w.current(1).send(op, "alias.example", 10*sec)
+			time.Sleep(f.to - w.now() + 2*ms)
+			w.current(1).send(op, mainHost, 10*sec)
 		})
 	}
 }

@@ -28,6 +28,7 @@ type operation struct {
 	key        string
 	id         driver.ID
 	sender     sender
+	isPoison   bool // it kills its worker, so the gateway answers 502
 	requests   list[*request]
 	calls      list[*storeCall]
 	deliveries list[*delivery]

@@ -96,6 +96,9 @@ func (in *instance) execute(d *delivery) {
 	if sender == fromStranger && d.status == http.StatusOK {
 		d.status = http.StatusUnauthorized
 	}
+	if d.request.op.isPoison {
+		d.status, d.cause = http.StatusBadGateway, fault{}
+	}
 	work := in.jitter(in.Work)
 	needsWorker := sender != fromVisitor && (d.status == http.StatusOK || d.status == http.StatusInternalServerError)
 	if !needsWorker {

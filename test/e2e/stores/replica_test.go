@@ -62,12 +62,8 @@ func TestMissingStandbyLimitsWait(t *testing.T) {
 		return res.Status != 201
 	})
 	for _, res := range []*harness.Response{res, p.Send(t, req)} {
-		code := "store_unavailable"
-		if harness.ParseProblem(res).Code == "in_progress" { // the request has seen the claim that is being rolled back
-			code = "in_progress"
-		}
-		res.WantRejected(t, 503, code)
-		res.WantRetryHeaders(t, code)
+		res.WantRejected(t, 503, "store_unavailable")
+		res.WantRetryHeaders(t, "store_unavailable")
 	}
 	up.WantBodyExecutions(t, req.Body, 0)
 

@@ -18,7 +18,7 @@ import (
 )
 
 // PreviousVersion is the last minor release.
-const PreviousVersion = "0.6.0"
+const PreviousVersion = "0.7.0"
 
 const rollbackHeading = "### Rolling back to " + PreviousVersion
 

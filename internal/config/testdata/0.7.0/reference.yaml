@@ -16,6 +16,7 @@ server:
   send_timeout: 60s          # disconnect a client that reads a response at under 1 KiB/s for this long
   idle_timeout: 120s         # how long an idle keep-alive connection stays open
   max_connections: 0         # further connections wait to be accepted; 0 = limited only by memory (docs/reference/limits.md)
+  outage_timeout: 5s         # how long a restart of the service or the store may take; requests wait meanwhile
   drain_delay: 0s            # after SIGTERM, keep serving but report not ready, so that load balancers can react
   shutdown_grace: 30s        # time after drain_delay for in-flight requests to finish and be recorded
   # Peers whose X-Forwarded-* and Forwarded headers are trusted: CIDRs, addresses, loopback, private
@@ -32,7 +33,6 @@ control:                     # operator API: keys, status, drain, reload (docs/r
 
 upstream:
   url: http://127.0.0.1:3000 # http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
-  connect_timeout: 5s        # how long a restart of the service or the store may take; includes the TLS handshake
   health_path: ""            # such as /health, which should check the database; new keys wait while it fails; "" = /, none = no probes
   response_timeout: 5m       # for guarded requests; a timeout leaves an unknown outcome
   keep_alive: true           # reuse upstream connections; set to false for legacy servers
@@ -211,7 +211,7 @@ routes:
     in_flight: reattach      # reattach: 409, but wait if the first client has disconnected, or began over 5s ago
                              # reject: always 409 | wait: always wait for the first response and replay it
     # in_flight_status: 409  # the status of in_progress: 409 | 429 | 503; 503 also applies to outcome_unknown
-    wait_timeout: 1m         # how long a duplicate waits; then 503 in_progress
+    in_flight_wait: 1m         # how long a duplicate waits; then 503 in_progress
 
     # Identifying requests in logs and claims
     # reference:             # the client's identifier for the operation; not a secret. Set one of these keys

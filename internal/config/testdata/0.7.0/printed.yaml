@@ -9,6 +9,7 @@ server:
   send_timeout: 1m
   idle_timeout: 2m
   max_connections: 0
+  outage_timeout: 5s
   drain_delay: 0s
   shutdown_grace: 30s
   trusted_proxies:
@@ -23,7 +24,6 @@ control:
   pprof: false
 upstream:
   url: http://127.0.0.1:3000
-  connect_timeout: 5s
   health_path: ""
   response_timeout: 5m
   keep_alive: true
@@ -145,7 +145,7 @@ defaults:
     timeout: 5s
   in_flight: reattach
   in_flight_status: 409
-  wait_timeout: 1m
+  in_flight_wait: 1m
   reference:
     header: ""
     json: ""
@@ -251,7 +251,7 @@ routes:
       timeout: 5s
     in_flight: reattach
     in_flight_status: 409
-    wait_timeout: 1m
+    in_flight_wait: 1m
     reference:
       header: ""
       json: ""
