@@ -17,6 +17,7 @@ func TestConfig(t *testing.T) {
 	}{
 		{func(c *Config) { c.ResponseTimeout = -time.Second }, "response_timeout", "a positive duration"},
 		{func(c *Config) { c.MaxConnectionAge = 10 }, "max_connection_age", "at least 1s"},
+		{func(c *Config) { c.Capacity = -1 }, "capacity", "must not be negative"},
 		{func(c *Config) { c.MaxIdleConns = 0 }, "max_idle_conns", "at least 1"},
 		{func(c *Config) { c.TLS.CAFile = "a" }, "tls", "unless upstream.url begins with https://"},
 		{func(c *Config) { c.URL = "h2c://up:1"; c.TLS.CertFile, c.TLS.KeyFile = "c", "k" }, "tls", "unless upstream.url begins with https://"},

@@ -66,9 +66,13 @@ func (d *delivery) isLostToOutage() bool {
 		// A trial that succeeds makes the proxy ignore its probe, so only the first outage counts.
 		return d.status >= http.StatusBadGateway && len(in.faultsIn(span{0, d.from}, serviceFaults...)) == 1
 	}
-	// The proxy relies on health_path only once it has passed.
-	firstFault := in.faultsIn(span{0, d.from}, serviceFaults...)[0]
-	return in.passedBetween(r.host, span{0, firstFault.from})
+	return in.hasVerified(r.host)
+}
+
+// hasVerified reports whether health_path passed for a host before the service's first fault. If the proxy's first
+// test of the path meets an outage, it takes the path for wrong.
+func (in *instance) hasVerified(host string) bool {
+	return in.passedBetween(host, span{0, in.faultsIn(span{0, forever}, serviceFaults...)[0].from})
 }
 
 // earlierLosses returns the new keys for d's host that the instance has lost to the same fault.
@@ -101,7 +105,8 @@ func (in *instance) knownDown(host string, now time.Duration) (since time.Durati
 			consider(p.to, "a failed probe", host)
 		}
 	}
-	if in.NoHealthPath {
+	// The proxy probes one host on behalf of all after a start.
+	if in.NoHealthPath || !in.hasVerified(mainHost) || in.TwoHosts && !in.hasVerified(secondHost) {
 		return since, evidence
 	}
 	for _, at := range in.refusals() {
