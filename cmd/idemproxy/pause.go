@@ -24,7 +24,7 @@ The proxy queues new requests, waits for in-flight requests to finish, and resum
 COMMAND has run and the upstream is ready. It waits at most 5 seconds for unguarded GET and
 HEAD requests. COMMAND is not run if other requests take longer than half of the --for
 duration. The proxy also resumes if the full duration elapses or "idemproxy pause" exits.
-New keys then wait for the upstream as they do after a refused connection.
+If the probe has ever passed, new keys then wait for it, as after a refused connection.
 
 A pause affects one instance. If several instances share the upstream, pause all of them.
 
@@ -159,5 +159,9 @@ func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string
 	if ready != "" {
 		query.Set("ready", ready)
 	}
-	return errors.Join(runErr, c.Call(ctx, http.MethodPost, "/resume", query, nil, nil))
+	resumeErr := c.Call(ctx, http.MethodPost, "/resume", query, nil, nil)
+	if runErr != nil && resumeErr != nil {
+		return fmt.Errorf("%w; %w", runErr, resumeErr)
+	}
+	return cmp.Or(runErr, resumeErr)
 }

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"time"
 
+	"go.uber.org/zap"
+
 	"idemproxy/internal/upstream"
 )
 
@@ -48,7 +50,9 @@ func (d *Detector) sendProbe(ctx context.Context, t upstream.Target, starting bo
 		if starting || d.ConnectError() != nil || h.state == down || h.hasExtraProbe {
 			patience = d.options.StartTimeout
 		}
-		err = h.path.check(status, patience)
+		if err = h.path.check(status, patience); err == nil && patience > 0 && !h.path.missingSince.IsZero() {
+			d.hints.Warn("upstream still answers 404", zap.String("hint", "the probed path now counts as deleted, so new keys are forwarded; if the deploy has failed, their 404s are recorded"))
+		}
 	})
 	return status, err
 }
