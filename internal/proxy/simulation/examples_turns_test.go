@@ -8,8 +8,9 @@ func TestKeysThatFailOpenTakeTurns(t *testing.T) {
 	run(t, scenario{FailOpen: true, Workers: 8, Faults: []fault{storeReadOnly.at(sec, 20*sec), paused.at(8*sec, 12*sec)}}).wantUnpaid(0)
 }
 
+// Claims fail quickly, so each request can afford to try its own.
 func TestOnlyOwnClaimFailsOpen(t *testing.T) {
-	r := run(t, scenario{FailOpen: true, Capacity: 4, Workers: 50, Faults: []fault{storeLostReplica.at(3*sec, 12*sec)}})
+	r := run(t, scenario{FailOpen: true, Capacity: 1, Faults: []fault{storeReadOnly.at(3*sec, 12*sec)}})
 	r.wantFew("failed open without a failed call", 0, func(op *operation) bool {
 		return op.deliveries.has(isUnguarded) && !op.calls.has(func(c *storeCall) bool { return c.err != nil })
 	})
@@ -75,5 +76,15 @@ func TestDuplicateDoesNotWaitForStoreAgain(t *testing.T) {
 
 // No new key arrives after the outage, so a delayed key must find out that claims work again.
 func TestKeyWithTurnIgnoresEarlierClaimError(t *testing.T) {
-	run(t, scenario{Until: 4 * sec, Faults: []fault{storeDown.at(3*sec, 6*sec)}}).wantUnpaid(0)
+	run(t, scenario{Until: 4 * sec, Faults: []fault{storeLostReplica.at(3*sec, 6500*ms)}}).wantUnpaid(0)
+}
+
+// The second instance completes duplicates of keys that are queued on the first, whose claims hang.
+func TestKeyIsReadAlthoughClaimsHang(t *testing.T) {
+	r := run(t, scenario{Instances: 2, FailOpen: true, Duplicates: true, Until: 20 * sec, Faults: []fault{
+		paused.at(sec, 10*sec).on(1), storeLostReplica.at(10500*ms, 24*sec).on(1),
+	}})
+	r.wantFew("failed open although they were completed", 0, func(op *operation) bool {
+		return op.deliveries.has(func(d *delivery) bool { return !d.guarded && op.lastWrite(record, d.from-storeTimeout-slack) != nil })
+	})
 }

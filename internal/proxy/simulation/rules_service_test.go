@@ -14,7 +14,11 @@ func (d *delivery) checkNotPaused() {
 	if !d.guarded { // the proxy cancels an unguarded request when its client leaves
 		running.to = min(d.to, d.request.left)
 	}
-	if d.request.in.pauses.has(func(p pause) bool { return p.granted.overlap(running) > 0 }) && !d.request.hadShutdown() {
+	isDuring := func(p pause) bool {
+		isEarlierPage := d.request.op.sender == fromVisitor && d.request.dials.has(func(d *dial) bool { return d.from < p.granted.from-sec })
+		return p.granted.overlap(running) > 0 && !isEarlierPage // a pause waits only briefly for an unguarded GET
+	}
+	if d.request.in.pauses.has(isDuring) && !d.request.hadShutdown() {
 		d.request.report("ran during a pause")
 	}
 }
@@ -140,7 +144,12 @@ func (r *request) isClaimedAt(now time.Duration) bool {
 // checkNoOverload requires that a backlog does not overrun a service with most of its capacity to spare. The service
 // must have room for the requests that are documented to skip the backlog.
 func (d *delivery) checkNoOverload() {
-	if d.busyWith != nil && !d.skipsBacklog() && !slices.ContainsFunc(d.busyWith, (*delivery).skipsBacklog) {
+	if d.busyWith == nil {
+		return
+	}
+	// The window grows regardless, and a cold service has less capacity to spare; see TestBacklogSparesColdService.
+	isCold := d.request.in.faultsIn(span{d.busyWith[0].from, d.from}, serviceCold) != nil
+	if !isCold && !d.skipsBacklog() && !slices.ContainsFunc(d.busyWith, (*delivery).skipsBacklog) {
 		d.request.report("lost to a backlog that overran the service")
 	}
 }

@@ -189,3 +189,18 @@ func TestCapacityHoldsDuringShutdown(t *testing.T) {
 		wantPaid(t, s.up, payment{p.Request, s.SendAsync(p.Request)})
 	}
 }
+
+func TestSlowReplayAuthorizationHoldsNoTurn(t *testing.T) {
+	t.Parallel()
+	g := harness.NewGate(t)
+	up, auth := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Gated(g, harness.Text(204, "")))
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "capacity: 1", Routes: `
+  - {name: payments, path: /pay, replay_auth: {url: "` + auth.URL + `/check", timeout: 1m}}`})
+	req := harness.Request{Key: harness.NewKey()}
+	first := p.Send(t, req).WantFresh(t, 201)
+	retry := p.SendAsync(req)
+	g.AwaitArrival(t)
+	wantPaid(t, up, pay(p))
+	g.Open()
+	retry.Wait(t).WantReplayOf(t, first)
+}
