@@ -170,7 +170,11 @@ func (c *cell) startService(warmUp time.Duration) error {
 		return err
 	}
 	deduplicates := strconv.FormatBool(c.subject == resending)
-	cmd := testenv.Command(self, "service", c.serviceAddr, c.databaseURL, c.table, deduplicates, warmUp.String())
+	occupancy := workTime
+	if c.fault.spikes {
+		occupancy = spikeWorkTime
+	}
+	cmd := testenv.Command(self, "service", c.serviceAddr, c.databaseURL, c.table, deduplicates, warmUp.String(), occupancy.String())
 	if c.service, err = testenv.Spawn(cmd); err != nil {
 		return err
 	}
@@ -199,7 +203,7 @@ func (c *cell) startProxy(p *proxy, addr, upstream string, socket *os.File) (*te
 	}
 	values := []string{
 		"LISTEN", addr, "PORT", strconv.Itoa(testenv.Port(addr)), "ADMIN", testenv.FreeAddr(),
-		"UPSTREAM", upstream, "POLICY", c.subject.policy, "STORE", c.storeAddr, "DIR", c.dir, "BIND", bind,
+		"UPSTREAM", upstream, "POLICY", c.subject.policy, "STORE", c.storeAddr, "DIR", c.dir, "BIND", bind, "REMEDY", c.fault.remedy,
 	}
 	config := filepath.Join(c.dir, p.config)
 	if err := os.WriteFile(config, []byte(strings.NewReplacer(values...).Replace(string(template))), 0o600); err != nil {
@@ -253,14 +257,14 @@ func (c *cell) restart(ctx context.Context, p *testenv.Process, signal syscall.S
 	return start()
 }
 
-// load makes n payments at a constant rate, without waiting for earlier ones. It does not catch up after
+// load makes n payments on schedule, without waiting for earlier ones. It does not catch up after
 // the machine has stalled, because that burst would overflow the service's queue without any fault.
 func (c *cell) load(ctx context.Context, began time.Time, n int) {
 	c.operations = make([]operation, n)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for number := range n {
-		due := began.Add(time.Duration(number) * interval)
+		due := began.Add(c.startOf(number))
 		if !sleep(ctx, time.Until(due)) {
 			return
 		}
@@ -272,6 +276,22 @@ func (c *cell) load(ctx context.Context, began time.Time, n int) {
 		}
 		wg.Go(func() { c.operations[number] = c.client.pay(ctx, number, c.slow(number)) })
 	}
+}
+
+// startOf returns when a payment is due. The rate is constant, unless each round begins with a spike.
+func (c *cell) startOf(number int) time.Duration {
+	n, period := time.Duration(number), c.library.period
+	if !c.fault.spikes {
+		return n * interval
+	}
+	perRound := period / interval
+	inSpike := perRound * 4 / 5
+	round, i := n/perRound*period, n%perRound
+	if i < inSpike {
+		return round + i*spikeInterval
+	}
+	spike := inSpike * spikeInterval
+	return round + spike + (i-inSpike)*(period-spike)/(perRound-inSpike)
 }
 
 func (c *cell) slow(number int) bool { return c.fault.slowRequests && number%oneIn == 0 }

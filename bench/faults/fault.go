@@ -33,14 +33,17 @@ const (
 type fault struct {
 	title  string
 	inject func(context.Context, *row) error // causes and ends one outage; nil if the fault affects single requests
+	remedy string                            // a setting under upstream, with which idemproxy must lose nothing
 
+	needsRemedy    bool // the row shows how many operations the default settings lose
+	spikes         bool
 	losesResponses bool
 	slowRequests   bool
 	slowsStore     bool
 	behindNginx    bool // nginx runs between the subject and the service
 	ownDatabase    bool // the fault would disturb other rows on a shared server
 	socket         bool // the subject's port stays open while the subject is down, as with idemproxy.socket
-	brief          bool // the outage may fall between two operations
+	brief          bool // the outage may fall between two operations, or be hidden by Go's HTTP transport
 	failsClosed    bool // the fault is in idemproxy or its store, so a later retry must succeed
 }
 
@@ -51,6 +54,10 @@ var faults = []fault{
 	{title: "Service starts slowly", inject: inEachCell(restartService(syscall.SIGTERM, slowStart))},
 	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM, 0)), behindNginx: true},
 	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0))},
+	{title: "Workers reload", inject: inEachCell(reloadService), brief: true, needsRemedy: true},
+	{title: "Workers reload, with `keep_alive: false`", inject: inEachCell(reloadService), brief: true, remedy: "keep_alive: false"},
+	{title: "Traffic spike", spikes: true, needsRemedy: true},
+	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers)},
 	{title: "Database restarts", inject: restartDatabase, ownDatabase: true},
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "Proxy's store restarts", inject: inEachCell(restartStore), failsClosed: true},
@@ -70,6 +77,10 @@ func restartService(signal syscall.Signal, warmUp time.Duration) func(context.Co
 	return func(ctx context.Context, c *cell) error {
 		return c.restart(ctx, c.service, signal, serviceDowntime, func() error { return c.startService(warmUp) })
 	}
+}
+
+func reloadService(_ context.Context, c *cell) error {
+	return c.service.Cmd.Process.Signal(syscall.SIGHUP)
 }
 
 func restartProxy(signal syscall.Signal, downtime time.Duration) func(context.Context, *cell) error {

@@ -26,7 +26,7 @@ func TestServiceRejectsEarlyAndExcessRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const backlog = int(serviceDowntime / interval) // of the service's shortest outage
 		var executed, rejected atomic.Int64
-		handler := unavailableUntil(time.Now().Add(slowStart), limitCapacity(func(http.ResponseWriter, *http.Request) {
+		handler := unavailableUntil(time.Now().Add(slowStart), limitCapacity(workTime, func(http.ResponseWriter, *http.Request) {
 			executed.Add(1)
 		}))
 		send := func(n int) {

@@ -55,9 +55,10 @@ func (o options) tables() []*table {
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	var err error
-	if len(os.Args) == 7 && os.Args[1] == "service" { // internal subcommand for child processes
+	if len(os.Args) == 8 && os.Args[1] == "service" { // internal subcommand for child processes
 		warmUp, _ := time.ParseDuration(os.Args[6]) // formatted by startService
-		err = serve(ctx, os.Args[2], os.Args[3], os.Args[4], os.Args[5] == "true", warmUp)
+		occupancy, _ := time.ParseDuration(os.Args[7])
+		err = serve(ctx, os.Args[2], os.Args[3], os.Args[4], os.Args[5] == "true", warmUp, occupancy)
 	} else {
 		var o options
 		flag.IntVar(&o.rounds, "rounds", 3, "number of outages in each cell")

@@ -36,7 +36,7 @@ type result struct {
 func (c *cell) count(commits map[int]int, outages []time.Time) result {
 	r := result{fault: c.fault, subject: c.subject, operations: len(c.operations), failures: map[int]bool{}, reasons: map[string]int{}}
 	var first []span
-	if !c.fault.failsClosed { // there, the first error is the proxy's own
+	if !c.fault.failsClosed && !c.fault.needsRemedy { // there, the proxy itself causes the first error
 		first = firstErrors(c.operations, outages)
 	}
 	var differed bool
@@ -82,7 +82,9 @@ func (c *cell) mustNoticeOutage() bool {
 	if c.fault.failsClosed {
 		return c.subject == holding && !c.fault.brief
 	}
-	return c.fault.inject != nil && c.subject == direct
+	hasOutages := c.fault.inject != nil && !c.fault.brief
+	hasSpikes := c.fault.spikes && !c.short // a busy machine can flatten a spike; see cell.load
+	return c.subject == direct && (hasOutages || hasSpikes)
 }
 
 // noticedOutage reports whether o was retried, or had to wait for the proxy or its store.
@@ -105,6 +107,8 @@ func (c *cell) violation(o operation, commits int, responses []string) string {
 		return fmt.Sprintf("got different responses: %#q", responses)
 	case o.err == nil && !o.succeededLater:
 		return "succeeded, but failed when it was repeated"
+	case c.fault.remedy != "" && !succeeded:
+		return "was lost despite " + c.fault.remedy
 	case c.fault.failsClosed && !succeeded && !o.inFlight(c.crashes):
 		return "failed again in a later retry, although it was not in flight at a crash"
 	default:

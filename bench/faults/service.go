@@ -24,6 +24,12 @@ const (
 	workTime    = 75 * time.Millisecond // of an average payment
 )
 
+// In the rows with spikes, a payment occupies its worker for longer, so that a spike doesn't overload the machine.
+const (
+	spikeWorkTime = 4 * workTime
+	spikeInterval = spikeWorkTime / workers / 4 // four times the capacity
+)
+
 // A service commits each payment to a PostgreSQL table.
 type service struct {
 	db           *pgxpool.Pool
@@ -33,8 +39,8 @@ type service struct {
 }
 
 // serve runs the service until ctx is done, and then finishes the requests in flight.
-// For the duration of warmUp, the service listens but does not work yet.
-func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bool, warmUp time.Duration) error {
+// For the duration of warmUp, the service listens but does not work yet. For occupancy, see limitCapacity.
+func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bool, warmUp, occupancy time.Duration) error {
 	db, err := pgxpool.New(context.WithoutCancel(ctx), databaseURL)
 	if err != nil {
 		return err
@@ -45,9 +51,10 @@ func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bo
 	}
 	s := &service{db: db, table: table, deduplicates: deduplicates}
 	mux := http.NewServeMux()
-	mux.Handle("POST "+paymentsPath, limitCapacity(s.pay))
+	mux.Handle("POST "+paymentsPath, limitCapacity(occupancy, s.pay))
 	mux.HandleFunc("GET /health", s.health)
 	server := &http.Server{Addr: addr, Handler: unavailableUntil(time.Now().Add(warmUp), mux)}
+	reloadOnSIGHUP(server)
 	failed := make(chan error, 1)
 	go func() { failed <- server.ListenAndServe() }()
 	select {
@@ -59,14 +66,14 @@ func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bo
 }
 
 // limitCapacity makes each request wait for a worker, and responds with 503 if the queue is full. A request
-// occupies its worker for workTime, so that a database that stalls on a busy machine does not reduce the capacity.
-func limitCapacity(next http.HandlerFunc) http.HandlerFunc {
+// occupies its worker for a fixed time, so that a database that stalls on a busy machine does not reduce the capacity.
+func limitCapacity(occupancy time.Duration, next http.HandlerFunc) http.HandlerFunc {
 	admitted, running := make(chan struct{}, workers+queueLength), make(chan struct{}, workers)
 	return func(w http.ResponseWriter, r *http.Request) {
 		select {
 		case admitted <- struct{}{}:
 			running <- struct{}{}
-			time.AfterFunc(workTime, func() { <-running; <-admitted })
+			time.AfterFunc(occupancy, func() { <-running; <-admitted })
 			next(w, r)
 		default:
 			http.Error(w, "the queue is full", http.StatusServiceUnavailable)

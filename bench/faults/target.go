@@ -36,6 +36,12 @@ func (t *table) check(o options) error {
 				continue
 			}
 			name := t.library.name + " / " + r.fault.title + " / " + r.subject.title
+			if r.fault.needsRemedy {
+				if r.subject == holding && r.failed == 0 && !o.short {
+					errs = append(errs, fmt.Errorf("%s: nothing failed, so the row with the remedy proves nothing", name))
+				}
+				continue
+			}
 			if limit := lossLimit * o.rounds; r.lost > limit {
 				errs = append(errs, fmt.Errorf("%s: %d operations that were not in flight failed permanently, and the limit is %d", name, r.lost, limit))
 			}
