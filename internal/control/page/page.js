@@ -219,7 +219,7 @@ function trafficNotices() {
   return [...new Set(warnings.map((w) => w.reason))].map((reason) => {
     const group = warnings.filter((w) => w.reason === reason);
     const { route, message, hint } = group[0];
-    const subject = route ? (group.length > 1 ? "routes " : "route ") + group.map((w) => w.route).join(", ") : "the routes";
+    const subject = route ? (group.length > 1 ? "routes " : "route ") + group.map((w) => w.route).join(", ") : "the configuration";
     const total = group.reduce((n, w) => n + w.count, 0);
     const last = formatTime(Math.max(...group.map((w) => Date.parse(w.last))));
     return {

@@ -95,6 +95,21 @@ func TestTrafficRevealsWrongSetting(t *testing.T) {
 	}
 }
 
+func TestDiscardedClientAddressRaisesWarning(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	for trusted, want := range map[string]string{"[private]": "[{ untrusted_proxy 2}]", "[loopback]": "[]", "[]": "[]"} {
+		p := harness.StartWithControl(t, harness.Config{
+			Store: harness.MemoryStore(), UpstreamURL: up.URL, Server: "trusted_proxies: " + trusted, Routes: harness.PaymentsRoute,
+		})
+		header := []string{"X-Forwarded-For: 203.0.113.7"}
+		for _, req := range []harness.Request{{Key: harness.NewKey(), Header: header}, {Target: "/other", Header: header}, {Target: "/other"}} {
+			p.Send(t, req).WantFresh(t, 201)
+		}
+		watchedProxy{p, up, false}.wantWarnings(t, want)
+	}
+}
+
 // Ten clients number their keys in the same way, and send every request three times, concurrently.
 func TestCorrectTrafficRaisesNoWarning(t *testing.T) {
 	t.Parallel()
