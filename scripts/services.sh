@@ -104,6 +104,7 @@ requirements() {
 		;;
 	differential)
 		cat <<-END
+			/usr/lib/python3/dist-packages/django python3-django
 			/usr/lib/python3/dist-packages/fastapi python3-fastapi
 			/usr/lib/python3/dist-packages/flask python3-flask
 			/usr/lib/python3/dist-packages/gunicorn python3-gunicorn
@@ -111,6 +112,7 @@ requirements() {
 			/usr/lib/python3/dist-packages/uvicorn python3-uvicorn
 			/usr/share/nodejs/express node-express
 			curl curl
+			nginx nginx-light
 			node nodejs
 		END
 		;;
