@@ -41,9 +41,11 @@ requirements() {
 		requirements bench
 		requirements promtool
 		cat <<-END
+			/usr/lib/python3/dist-packages/fastapi python3-fastapi
 			/usr/lib/python3/dist-packages/flask python3-flask
 			/usr/lib/python3/dist-packages/gunicorn python3-gunicorn
 			/usr/lib/python3/dist-packages/psycopg2 python3-psycopg2
+			/usr/lib/python3/dist-packages/uvicorn python3-uvicorn
 			apache2 libapache2-mod-php
 			caddy caddy
 			curl curl
