@@ -92,6 +92,8 @@ func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry
 		// If the connection is still usable, net/http has rejected the request itself. It reports a
 		// connection that closed before its first stream as available.
 		return nil, c.Available() == 0 || c.Err() != nil, notSent(err)
+	case c.reused && ctx.Err() == nil && c.Err() != nil:
+		err = fmt.Errorf("%w: %w", errIdleClosed, err)
 	}
 	return nil, false, err
 }
@@ -120,6 +122,7 @@ func (h *http2) reserve(req *http.Request) (c *http2Conn, err error) {
 		// Reserve fails only after net/http's read loop has seen a close or a GOAWAY frame. That loop can lag
 		// on a busy machine, so also discard a connection whose socket is closed or has unread data.
 		if time.Until(c.retireAt) > 0 && isQuiet(c.socket) && c.Reserve() == nil {
+			c.reused = true
 			break
 		}
 		_ = c.Close()

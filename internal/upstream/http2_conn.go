@@ -26,6 +26,7 @@ type http2Conn struct {
 	window   *windowConn // above the TLS layer
 	opened   time.Time
 	retireAt time.Time // from then on, the connection is not reused
+	reused   bool
 }
 
 func (c *http2Conn) abort() {

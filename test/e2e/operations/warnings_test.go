@@ -1,8 +1,13 @@
 package operations
 
 import (
+	"context"
 	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
@@ -107,6 +112,66 @@ func TestDiscardedClientAddressRaisesWarning(t *testing.T) {
 			p.Send(t, req).WantFresh(t, 201)
 		}
 		watchedProxy{p, up, false}.wantWarnings(t, want)
+	}
+}
+
+func TestReplayedServerErrorRaisesWarning(t *testing.T) {
+	t.Parallel()
+	forEachWatchedMode(t, func(t *testing.T, p watchedProxy) {
+		for _, status := range []int{402, 402, 500, 500} {
+			p.wantWarnings(t, "[]")
+			p.up.SetHandler(harness.Text(status, "failed"))
+			p.Send(t, harness.Request{Key: fmt.Sprint("sekrit", status), Header: []string{"Authorization: Bearer sekrit"}})
+			p.awaitIdle(t)
+		}
+		p.wantWarnings(t, "[{default replayed_error 1}]")
+		p.AwaitLog(t, "replayed_error", "docs/guides/overload.md")
+	})
+}
+
+// startClosingUpstream returns the address of an upstream that closes a connection instead of responding to the
+// first payment, and to any payment on a reused connection.
+func startClosingUpstream(t *testing.T) string {
+	t.Helper()
+	type connKey struct{}
+	type conn struct {
+		net.Conn
+		used atomic.Bool
+	}
+	var started atomic.Bool
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		c, _ := r.Context().Value(connKey{}).(*conn)
+		closes := c.used.Swap(true) || !started.Swap(true)
+		if closes && r.Method == http.MethodPost {
+			_ = c.Close()
+		}
+	}))
+	server.Config.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
+		return context.WithValue(ctx, connKey{}, &conn{Conn: c})
+	}
+	server.Config.Protocols = new(http.Protocols)
+	server.Config.Protocols.SetHTTP1(true)
+	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	server.Start()
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
+
+func TestOnlyReusedConnectionRaisesWarning(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ scheme, mode string }{{"http", "enforce"}, {"http", "observe"}, {"h2c", "enforce"}} {
+		t.Run(c.scheme+" "+c.mode, func(t *testing.T) {
+			t.Parallel()
+			p := watchedProxy{ControlledProxy: harness.StartWithControl(t, harness.Config{
+				Store: harness.MemoryStore(), UpstreamURL: c.scheme + "://" + startClosingUpstream(t), Upstream: "health_path: none",
+				Routes: "\n  - {name: pay, path: /pay, mode: " + c.mode + "}",
+			})}
+			for _, want := range []string{"[]", "[{pay reused_connection 1}]"} {
+				harness.Eventually(t, "a connection to close", func() bool { return p.Send(t, harness.Request{Key: harness.NewKey()}).Status == 502 })
+				p.wantWarnings(t, want)
+			}
+			p.AwaitLog(t, "reused_connection", "idemproxy pause", "keep_alive: false")
+		})
 	}
 }
 
