@@ -9,6 +9,9 @@
 upstream:
   url: ${UPSTREAM_URL:-http://webhooks:3000}
   health_path: /health       # should check the database; new keys wait while it fails
+  # An event can run twice if the service closes a reused connection. Without reuse, more than
+  # about 400 requests per second to another host need net.ipv4.tcp_tw_reuse=1 on Linux.
+  keep_alive: false
 
 store:
   type: redis

@@ -79,6 +79,9 @@ func documents(t *testing.T) []string {
 // deliberately.
 var untested = []string{
 	"README.md: sh untested: it would run itself; CI runs it",
+	"docs/guides/overload.md: nginx untested: test/integration/outage runs it in nginx",
+	"docs/guides/overload.md: nginx untested: test/integration/outage runs it in nginx",
+	"docs/guides/overload.md: python untested: test/integration/outage runs it with a real deadlock",
 	"docs/reference/configuration.md: yaml untested: generated from the preset",
 	"docs/reference/configuration.md: yaml untested: generated from the preset",
 	"docs/installation.md: sh untested: it installs files outside the checkout",
