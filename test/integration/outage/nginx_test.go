@@ -20,6 +20,7 @@ events { worker_connections 768; } # as on Debian
 http {
   access_log off;
   client_body_temp_path 1; proxy_temp_path 2; fastcgi_temp_path 3; uwsgi_temp_path 4; scgi_temp_path 5;
+  %[3]s
   server { listen %[1]s default_server; return 200 "Welcome to nginx!"; }
   server { listen %[1]s; server_name *.shop.example; location / { %[2]s; } }
 }`
@@ -33,9 +34,15 @@ func startNginx(t *testing.T, backend string) (url string, log fmt.Stringer) {
 // startNginxAt starts an nginx that serves the subdomains of shop.example with the given directives.
 func startNginxAt(t *testing.T, addr, directives string) *testenv.Process {
 	t.Helper()
+	return startNginxWith(t, addr, "", directives)
+}
+
+// startNginxWith is like startNginxAt, and adds httpDirectives to the http block.
+func startNginxWith(t *testing.T, addr, httpDirectives, directives string) *testenv.Process {
+	t.Helper()
 	dir := t.TempDir()
 	config := filepath.Join(dir, "nginx.conf")
-	harness.WriteFile(t, config, fmt.Sprintf(nginxConfig, addr, directives))
+	harness.WriteFile(t, config, fmt.Sprintf(nginxConfig, addr, directives, httpDirectives))
 	cmd := exec.Command(testenv.RequireProgram(t, "nginx"), "-e", "stderr", "-p", dir, "-c", config)
 	return testenv.StartProcess(t, cmd, testenv.Listens(addr))
 }
