@@ -18,4 +18,4 @@ routes:
     path: /orders
     preset: form
     identity:
-      from: [{form: _token}, {header: X-CSRF-TOKEN}]
+      from: [{form: _token}, {header: X-CSRF-TOKEN}, {header: X-XSRF-TOKEN}]

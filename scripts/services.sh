@@ -138,6 +138,8 @@ requirements() {
 			/usr/share/php/Illuminate/Foundation php-laravel-framework
 			/usr/share/wordpress/index.php wordpress
 			chromium chromium
+			node nodejs
+			npm npm
 		END
 		;;
 	examples)

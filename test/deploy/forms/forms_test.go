@@ -146,14 +146,21 @@ type environment struct {
 	app     *app
 }
 
-func TestRecipes(t *testing.T) {
+// startBrowser runs Chromium until the test ends.
+func startBrowser(t *testing.T) context.Context {
+	t.Helper()
 	path := testenv.RequireProgram(t, "chromium")
 	profile, err := os.MkdirTemp("", "idemproxy-forms-") //nolint:usetesting // Chromium may still write during the cleanup
 	must(t, err)
-	defer os.RemoveAll(profile)
+	t.Cleanup(func() { _ = os.RemoveAll(profile) })
 	browser, quit, err := chromium.Start(path, profile)
 	must(t, err)
-	defer quit()
+	t.Cleanup(quit)
+	return browser
+}
+
+func TestRecipes(t *testing.T) {
+	browser := startBrowser(t)
 	for _, framework := range frameworks {
 		t.Run(framework.name, func(t *testing.T) {
 			env := environment{browser, framework.start(t)}

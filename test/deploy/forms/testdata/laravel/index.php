@@ -31,7 +31,9 @@ $app->booted(fn () => $app['router']->middleware('web')->group(function ($router
         file_put_contents('rows', $request->input('item') . "\n", FILE_APPEND);
         return redirect('/orders/' . count(file('rows')))->with('status', 'Thank you');
     });
-    $router->get('/orders/{id}', fn ($id) => "Order $id. " . session('status'));
+    $router->get('/orders/{id}', fn (Request $request, $id) => $request->hasHeader('X-Inertia')
+        ? response(['component' => 'Order', 'props' => ['id' => $id], 'url' => "/orders/$id"])->header('X-Inertia', 'true')
+        : "Order $id. " . session('status'));
 }));
 
 $kernel = new Kernel($app, $app['router']);
