@@ -280,18 +280,19 @@ func (c *cell) load(ctx context.Context, began time.Time, n int) {
 
 // startOf returns when a payment is due. The rate is constant, unless each round begins with a spike.
 func (c *cell) startOf(number int) time.Duration {
-	n, period := time.Duration(number), c.library.period
 	if !c.fault.spikes {
-		return n * interval
+		return time.Duration(number) * interval
 	}
-	perRound := period / interval
+	period := c.library.period
+	perRound := int(period / interval)
 	inSpike := perRound * 4 / 5
-	round, i := n/perRound*period, n%perRound
+	roundStart, i := time.Duration(number/perRound)*period, number%perRound
 	if i < inSpike {
-		return round + i*spikeInterval
+		return roundStart + time.Duration(i)*spikeInterval
 	}
-	spike := inSpike * spikeInterval
-	return round + spike + (i-inSpike)*(period-spike)/(perRound-inSpike)
+	spike := time.Duration(inSpike) * spikeInterval
+	calmInterval := (period - spike) / time.Duration(perRound-inSpike)
+	return roundStart + spike + time.Duration(i-inSpike)*calmInterval
 }
 
 func (c *cell) slow(number int) bool { return c.fault.slowRequests && number%oneIn == 0 }

@@ -12,7 +12,7 @@
 # A header that your gateway sets:
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_HEADER, value: X-Account}
 #   - {name: IDEMPROXY_DEFAULTS_REPLAY_SCOPE_HEADERS, value: ""}
-# A JWT:
+# A JWT (also exempt the paths that issue tokens; see docs/reference/rules.md#bearer-tokens):
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_JWT_CLAIM, value: sub}
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_JWT_JWKS_URL, value: "https://login.example.com/jwks.json"}
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_JWT_ISSUER, value: "https://login.example.com/"}

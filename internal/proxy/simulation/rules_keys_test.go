@@ -92,7 +92,7 @@ func (w *world) checkFinalState(op *operation) {
 	case abandoned:
 	case sent == nil && op.finalState != driver.Free: // an expired claim stays for unknown_ttl, whatever the TTL is
 		op.requests.all()[0].report("held although never sent")
-	case sent != nil && sent[len(sent)-1].status == http.StatusOK && op.lastWrite(record, forever) == nil:
+	case len(sent) > 0 && sent[len(sent)-1].status == http.StatusOK && op.lastWrite(record, forever) == nil:
 		sent[0].request.report("response never recorded")
 	}
 }

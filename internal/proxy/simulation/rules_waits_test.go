@@ -191,7 +191,7 @@ func (r *request) checkWaitsWithoutClaim() {
 	if !r.isSoleAttempt() || r.hadStoreFault() || r.hadShutdown() {
 		return
 	}
-	if all := r.deliveries(); all != nil && all[0].guarded {
+	if all := r.deliveries(); len(all) > 0 && all[0].guarded {
 		if c := r.op.lastWrite(claim, all[0].from); c != nil && all[0].from-all[0].dialTime()-c.to > slack && !r.mayHaveHitLimit() {
 			r.report("waited with its claim")
 		}

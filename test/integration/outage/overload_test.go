@@ -1,11 +1,17 @@
 package outage
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync"
 	"testing"
+	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"idemproxy/test/e2e/harness"
 	"idemproxy/test/support/testenv"
@@ -112,6 +118,44 @@ func TestUvicornLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.finish(t, server.executions)
+	})
+}
+
+// A request that gets no connection from the service's pool in time fails with the guide's mark.
+func TestPoolTimeout(t *testing.T) {
+	t.Parallel()
+	const spike, size = 8, 2
+	compare(t, append(releaseSetups(t), setup{name: "capacity", upstream: fmt.Sprint("capacity: ", size)}), func(t *testing.T, s setup) {
+		var mu sync.Mutex
+		pool, gate, executions := semaphore.NewWeighted(size), harness.NewGate(t), map[string]int{}
+		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			defer cancel()
+			if !pool.TryAcquire(1) && pool.Acquire(ctx, 1) != nil {
+				w.Header().Set("Not-Executed", "1")
+				w.WriteHeader(http.StatusInternalServerError)
+				return
+			}
+			gate.Wait()
+			pool.Release(1)
+			mu.Lock()
+			defer mu.Unlock()
+			executions[string(r.Body)]++
+			harness.Created(w, r)
+		})
+		c := s.connect(t, strings.TrimPrefix(up.URL, "http://"))
+		c.start(spike, "/pay")
+		if s.upstream != "" {
+			c.proxy.AwaitWaitingFor(t, "backlog", spike-size)
+		} else {
+			harness.Eventually(t, "a request to time out", func() bool { return c.failures.Load() > 0 })
+		}
+		gate.Open()
+		c.finish(t, func(body string) int {
+			mu.Lock()
+			defer mu.Unlock()
+			return executions[body]
+		})
 	})
 }
 

@@ -26,7 +26,7 @@ idemproxy:
         # A header that your gateway sets:
         #   identity_header: X-Account
         #   replay_scope_headers: []
-        # A JWT:
+        # A JWT (also exempt the paths that issue tokens; see docs/reference/rules.md#bearer-tokens):
         #   identity: {jwt: {claim: sub, jwks_url: "https://login.example.com/jwks.json", issuer: "https://login.example.com/", audience: shop}}
         # An API key that doesn't rotate:
         #   identity_header: Authorization
