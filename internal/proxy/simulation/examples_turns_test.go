@@ -88,3 +88,9 @@ func TestKeyIsReadAlthoughClaimsHang(t *testing.T) {
 		return op.deliveries.has(func(d *delivery) bool { return !d.guarded && op.lastWrite(record, d.from-storeTimeout-slack) != nil })
 	})
 }
+
+// The store is back just before the pause ends, but its probe has yet to notice.
+func TestNoKeyFailsOpenAfterStoreIsBack(t *testing.T) {
+	r := run(t, scenario{FailOpen: true, Work: 10 * ms, Until: 9 * sec, Faults: []fault{storeSilent.at(sec, 11900*ms), paused.at(6*sec, 11*sec)}})
+	r.since(6*sec).wantFew("failed open", 0, func(op *operation) bool { return op.deliveries.has(isUnguarded) })
+}

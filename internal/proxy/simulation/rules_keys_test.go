@@ -44,11 +44,17 @@ func (d *delivery) checkClaimed() {
 		return
 	}
 	recording := r.op.lastWrite(record, r.from)
+	hasJustFailed := slices.ContainsFunc(r.calls(), func(c *storeCall) bool { // an unguarded request may dial for a while
+		return c.err != nil && (c.to == d.from || r.dials.has(func(own *dial) bool { return own.from == c.to }))
+	})
+	hasOtherFailures := in.Resend || in.TTL < forever // reading the evidence, or waiting for longer than the TTL
 	isCompleted := recording != nil && d.from < recording.applied+in.TTL
 	readsWork := in.faultsIn(r.extendBack(storeTimeout+probeLag), storeDown, storeSilent, storeFrozen, storeSlow, storeLosesReplies, storeDelaysCalls, storeFlaky) == nil
 	switch {
 	case !in.FailOpen, !r.hadStoreFault() && !r.hadLongStoreOutage():
 		r.report("forwarded without a claim")
+	case !hasJustFailed && !r.hadLongStoreOutage() && !hasOtherFailures:
+		r.report("failed open without trying the store")
 	case r.isAloneOnInstance() && slices.ContainsFunc(r.calls(), func(c *storeCall) bool { return c.action != release && c.found == driver.Claimed }):
 		r.report("failed open after it had found its key in progress")
 	case isCompleted && readsWork:

@@ -40,7 +40,9 @@ func (d *delivery) checkNotKnownDown() {
 		return p.status == http.StatusNotFound && p.to <= d.from && !in.passedBetween(r.host, span{p.to, d.from}) &&
 			(p.to <= d.from-outageTimeout || p.from <= since)
 	})
-	if !isTrial && !pathSeemsDeleted {
+	// When one host is down, the keys of another wait only for probeGrace, which a slow connection exceeds.
+	probeWasSlow := in.TwoHosts && evidence != failedProbe && in.faultsIn(span{since + outageTimeout, d.from}, packetsDropped, backendSilent, dnsSlow) != nil
+	if !isTrial && !pathSeemsDeleted && !probeWasSlow {
 		r.report("sent to a service that is down, after " + evidence)
 	}
 }
@@ -92,6 +94,8 @@ func (in *instance) passedBetween(host string, period span) bool {
 	})
 }
 
+const failedProbe = "a failed probe"
+
 // knownDown returns the earliest evidence that a host is down that no probe has refuted by the given time. The
 // evidence is "" if there is none.
 func (in *instance) knownDown(host string, now time.Duration) (since time.Duration, evidence string) {
@@ -106,7 +110,7 @@ func (in *instance) knownDown(host string, now time.Duration) (since time.Durati
 		// The first probe of a pause only finds out what to expect after the restart.
 		forPause := in.pauses.has(func(pause pause) bool { return pause.touches(p.span) })
 		if p.host == host && p.status >= http.StatusInternalServerError && !forPause {
-			consider(p.to, "a failed probe", host)
+			consider(p.to, failedProbe, host)
 		}
 	}
 	// The proxy probes one host on behalf of all after a start.

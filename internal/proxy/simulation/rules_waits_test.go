@@ -43,6 +43,10 @@ func (r *request) checkNoNeedlessWait() {
 func (in *instance) lastDisturbance(before time.Duration) (end time.Duration) {
 	for _, f := range in.faultsIn(span{0, before}, slices.Concat(storeFaults, serviceFaults)...) {
 		end = max(end, f.noticedEnd())
+		// After a start, all hosts wait for one host's probe. Before the first success, that can be a stranger's host.
+		if slices.Contains(portFaults, f.kind) && in.faultsIn(f.span, stranger) != nil && !in.hasVerified(mainHost) {
+			end = max(end, f.noticedEnd()+outageTimeout)
+		}
 	}
 	for _, p := range in.pauses.where(func(p pause) bool { return p.from <= before }) {
 		end = max(end, p.to)
@@ -69,10 +73,11 @@ func (r *request) checkEndsInTime() {
 		if outlasts(r.storeLimit()+storeTimeout, storeSilent, storeFrozen) || outlasts(r.storeLimit(), storeDown) {
 			r.report("waited too long for the store")
 		}
-		if outlasts(r.storeLimit()+storeTimeout, storeLostReplica) || outlasts(r.storeLimit(), storeReadOnly) {
+		if outlasts(r.storeLimit()+storeTimeout, storeLostReplica, storeReadOnly) {
 			r.report("waited too long for a store that only reads")
 		}
-		if outlasts(outageTimeout+dialGrace, serviceStopped, serviceCrashed, packetsDropped, answers500, answers502, serviceFull) {
+		if outlasts(outageTimeout+dialGrace, serviceStopped, serviceCrashed, packetsDropped, answers500, answers502, serviceFull) &&
+			(in.NoHealthPath || in.hasVerified(r.host)) { // otherwise, a failed start ends in a backlog first
 			r.report("waited too long for the service")
 		}
 	}

@@ -21,23 +21,23 @@ type reply struct {
 	swapped bool
 }
 
-func (s storeClient) Get(_ context.Context, id driver.ID) (driver.Entry, error) {
-	r, err := s.call(id, read, func() reply { return reply{found: s.peek(id)} })
+func (s storeClient) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
+	r, err := s.call(ctx, id, read, func() reply { return reply{found: s.peek(id)} })
 	return r.found, err
 }
 
-func (s storeClient) Swap(_ context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s storeClient) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
 	a := [...]action{driver.Free: renew, driver.Claimed: claim, driver.Unknown: markUnknown, driver.Recorded: record}[next.State]
 	if next.IsDelete() {
 		a = release
 	}
 	if seen == (driver.Version{}) && s.in.fault(storeReadOnly, storeLostReplica).kind != "" {
 		if found := s.peek(id); found.State != driver.Free { // a conflict needs no write
-			r, err := s.call(id, read, func() reply { return reply{found: found} })
+			r, err := s.call(ctx, id, read, func() reply { return reply{found: found} })
 			return r.found, false, err
 		}
 	}
-	r, err := s.call(id, a, func() (r reply) {
+	r, err := s.call(ctx, id, a, func() (r reply) {
 		r.found, r.swapped, _ = s.Store.Swap(context.Background(), id, seen, next)
 		return r
 	})
@@ -50,7 +50,7 @@ func (s storeClient) peek(id driver.ID) driver.Entry {
 }
 
 // call runs apply when the call reaches the store, and returns when the instance learns the result.
-func (s storeClient) call(id driver.ID, a action, apply func() reply) (r reply, err error) {
+func (s storeClient) call(ctx context.Context, id driver.ID, a action, apply func() reply) (r reply, err error) {
 	in := s.in
 	if in.alive.Err() != nil {
 		return reply{}, driver.NotApplied(driver.ErrClosed)
@@ -68,8 +68,12 @@ func (s storeClient) call(id driver.ID, a action, apply func() reply) (r reply, 
 			replies <- r
 		})
 	}
-	if duration >= storeTimeout {
-		duration, err = storeTimeout, context.DeadlineExceeded
+	timeout := storeTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline))
+	}
+	if duration >= timeout {
+		duration, err = timeout, context.DeadlineExceeded
 	}
 	time.Sleep(duration)
 	if err == nil {
