@@ -9,7 +9,8 @@ import (
 
 func TestWebhookForWholeHostIgnoresOtherSites(t *testing.T) {
 	rule := policy.DefaultRule()
-	rule.Name, rule.Host, rule.Path, rule.Preset = "hooks", "hooks.example.com", "/", policy.PresetWebhook
+	rule.Name, rule.Host, rule.Path = "hooks", "hooks.example.com", "/"
+	rule.OnUnknownOutcome, rule.Fingerprint.Enabled = policy.UnknownRelease, false // as in the preset
 	routes, errs := New([]policy.Rule{rule})
 	if len(errs) > 0 {
 		t.Fatal(errs)
