@@ -66,7 +66,7 @@ func subjects(records int) []*subject {
 	const onRedis = `type: redis, redis: {url: "redis://SERVER"}`
 	onPostgres := fmt.Sprintf("type: postgres, postgres: {url: %q}", postgresURL("SERVER"))
 	return []*subject{
-		{name: "bare", title: "Go's `httputil.ReverseProxy`", command: "SELF bare LISTEN UPSTREAM"},
+		{name: "bare", title: "Go's `httputil.ReverseProxy`", command: "SELF bare LISTEN UPSTREAM", latency: true},
 		{name: "nginx", title: "nginx", command: "nginx -e stderr -p DIR -c DIR/nginx.conf", file: "nginx.conf"},
 		{name: "haproxy", title: "HAProxy", command: "haproxy -db -f DIR/haproxy.cfg", file: "haproxy.cfg"},
 		{name: "caddy", title: "Caddy", command: "caddy run --config DIR/Caddyfile", file: "Caddyfile"},

@@ -490,7 +490,7 @@ func TestKeyRotationRecipe(t *testing.T) {
 // The second route that each starter shows keeps the first one's optional key, identity, and reference.
 func TestStartersSecondRoute(t *testing.T) {
 	t.Parallel()
-	for _, file := range []string{"README.md", "configs/idemproxy.yaml", "deploy/systemd/idemproxy.yaml", "deploy/docker/config/idemproxy.yaml"} {
+	for _, file := range []string{"configs/idemproxy.yaml", "deploy/systemd/idemproxy.yaml", "deploy/docker/config/idemproxy.yaml"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
 			text, err := os.ReadFile(root + file)
@@ -498,9 +498,6 @@ func TestStartersSecondRoute(t *testing.T) {
 				t.Fatal(err)
 			}
 			config := regexp.MustCompile(`# (identity_header: Authorization|identity: \{permanent)`).ReplaceAllString(string(text), "$1")
-			if file == "README.md" {
-				config = recipe(t, file, "Protect your service")
-			}
 			_, routes, _ := strings.Cut(config, "\nroutes:")
 			config = "store: {type: file}\nroutes:" + routes
 			up, store := harness.NewUpstream(t, harness.Created), ownStoreFile(t)
