@@ -101,7 +101,7 @@ func stripeDelivery() harness.Request {
 
 func TestCopiedWebhookRouteWarns(t *testing.T) {
 	t.Parallel()
-	rules := find(t, "README.md", "(?s)\n(routes:\n  - &default.*?)```")
+	rules := "routes:\n  - &default\n    " + find(t, "README.md", "(?s)\nroutes:\n  - (.*?)```")
 	for _, c := range []struct {
 		name, settings     string
 		status, executions int
