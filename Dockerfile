@@ -8,7 +8,7 @@
 
 FROM --platform=$BUILDPLATFORM golang:1.27.3-bookworm AS build
 WORKDIR /src
-# Use the base image's Go, which matches the Makefile's. Never download a toolchain.
+# Use the base image's Go, which matches go.mod. Never download a toolchain.
 ENV GOTOOLCHAIN=local
 # For builds behind a mirror: --build-arg GOPROXY=…
 ARG GOPROXY

@@ -1,8 +1,8 @@
 # Development tasks. Needs GNU make 4.3 or newer, Go 1.21 or newer, and git.
 
-# The go command downloads this toolchain. The environment's GOTOOLCHAIN is ignored, because many
-# machines set it to `local`. To use your own Go (1.27 or newer), run `make GOTOOLCHAIN=local ...`.
-export GOTOOLCHAIN := go1.27.3
+# The go command downloads the toolchain that go.mod names. The environment's GOTOOLCHAIN is ignored, because many
+# machines set it to `local`. To use your own Go (that version or newer), run `make GOTOOLCHAIN=local ...`.
+export GOTOOLCHAIN := go$(shell sed -n 's/^go //p' go.mod)
 
 VERSION ?= $(shell scripts/version.sh)
 

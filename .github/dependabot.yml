@@ -17,7 +17,7 @@ updates:
     groups:
       actions:
         patterns: ["*"]
-  # This update announces a new Go version. CI fails until GOTOOLCHAIN in the Makefile matches it.
+  # This update announces a new Go version. CI fails until the go line of each go.mod matches it.
   - package-ecosystem: docker
     directory: /
     schedule: {interval: weekly}

@@ -7,8 +7,9 @@
 # and end-to-end tests run, and the suite "race" runs them with -race. Arguments are passed to go test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-[ -n "${MAKELEVEL:-}" ] || export GOTOOLCHAIN=go1.27.3 # otherwise, the Makefile has set it
-export TEST_PROGRAM=$PWD/.cache/test/idemproxy         # built once for all packages
+[ -n "${MAKELEVEL:-}" ] || GOTOOLCHAIN=go$(sed -n 's/^go //p' go.mod) # otherwise, the Makefile has set it
+export GOTOOLCHAIN
+export TEST_PROGRAM=$PWD/.cache/test/idemproxy # built once for all packages
 
 suite=${1:-} arguments=("${@:2}")
 [ "$suite" != race ] || suite='' arguments+=(-race)

@@ -2,7 +2,7 @@
 // program's own module so that the types of Kubernetes and the like never reach it.
 module idemproxy/test/deploy
 
-go 1.27.0
+go 1.27.3
 
 tool github.com/norwoodj/helm-docs/cmd/helm-docs
 

@@ -5,7 +5,8 @@
 # which needs Linux and root.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
-[ -n "${MAKELEVEL:-}" ] || export GOTOOLCHAIN=go1.27.3 # otherwise, the Makefile has set it
+[ -n "${MAKELEVEL:-}" ] || GOTOOLCHAIN=go$(sed -n 's/^go //p' go.mod) # otherwise, the Makefile has set it
+export GOTOOLCHAIN
 
 if [ -z "${SANDBOX:-}" ]; then
 	go -C test/deploy list -deps -test ./docker ./shop >/dev/null # download modules; the sandbox has no network

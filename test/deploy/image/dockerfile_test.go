@@ -225,10 +225,11 @@ func TestConfiguration(t *testing.T) {
 // flags.
 func TestBuildMatchesMakefile(t *testing.T) {
 	build, _ := parse(t)
-	makefile := read(t, "Makefile")
-	toolchain := regexp.MustCompile(`GOTOOLCHAIN := go(\S+)`).FindStringSubmatch(makefile)
-	if len(toolchain) != 2 || !strings.HasPrefix(build.BaseName, "golang:"+toolchain[1]+"-") {
-		t.Errorf("base image %s doesn't match the Makefile's toolchain %q", build.BaseName, toolchain)
+	for _, file := range []string{"go.mod", "tools/go.mod", "test/deploy/go.mod"} {
+		version := regexp.MustCompile(`(?m)^go (\S+)$`).FindStringSubmatch(read(t, file))
+		if len(version) != 2 || !strings.HasPrefix(build.BaseName, "golang:"+version[1]+"-") {
+			t.Errorf("base image %s doesn't match the Go version in %s, %q", build.BaseName, file, version)
+		}
 	}
 	if env := only[*instructions.EnvCommand](t, build).Env; len(env) != 1 || env[0].String() != "GOTOOLCHAIN=local" {
 		t.Errorf("got ENV %v, want GOTOOLCHAIN=local", env)

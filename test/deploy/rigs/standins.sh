@@ -7,7 +7,8 @@
 #   test/deploy/rigs/standins.sh golang redis haproxy postgres prometheus nginx php
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
-export GOTOOLCHAIN=${GOTOOLCHAIN:-go1.27.3} # see the Makefile
+GOTOOLCHAIN=${GOTOOLCHAIN:-go$(sed -n 's/^go //p' go.mod)} # see the Makefile
+export GOTOOLCHAIN
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -8,7 +8,8 @@
 # reach a public registry; test/deploy/rigs/standins.sh builds third-party images from local programs.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
-[ -n "${MAKELEVEL:-}" ] || export GOTOOLCHAIN=go1.27.3 # otherwise, the Makefile has set it
+[ -n "${MAKELEVEL:-}" ] || GOTOOLCHAIN=go$(sed -n 's/^go //p' go.mod) # otherwise, the Makefile has set it
+export GOTOOLCHAIN
 
 # These versions support Debian 12's engine. Set DOCKER_CLIENT to test others.
 read -ra client <<<"${DOCKER_CLIENT:-docker-cli=28.3.1 docker-compose=2.40.1 docker-buildx=0.29.1}"
