@@ -40,7 +40,8 @@ func StartInContainer(t *testing.T, memory int, s Config) *Container {
 		t.Fatal(err)
 	}
 	s.Binary = filepath.Join(t.TempDir(), "contained")
-	if err := os.WriteFile(s.Binary, fmt.Appendf(nil, "#!/bin/sh\necho $$ >%s/cgroup.procs && exec %s \"$@\"\n", group.dir, binary), 0o700); err != nil {
+	quoted := "'" + strings.ReplaceAll(binary, "'", `'\''`) + "'"
+	if err := os.WriteFile(s.Binary, fmt.Appendf(nil, "#!/bin/sh\necho $$ >%s/cgroup.procs && exec %s \"$@\"\n", group.dir, quoted), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	return &Container{Proxy: Start(t, s), cgroup: group}
