@@ -26,8 +26,8 @@ func rules(description string) (all []policy.Rule) {
 				r.IdentityHeader = "X-Account"
 			case "tenant":
 				r.TenantHeader = "X-Tenant"
-			case "v2":
-				r.Version = "2"
+			case "v2", "v3":
+				r.Version = option[1:]
 			case "observe":
 				r.Mode = policy.ModeObserve
 			case "two-headers":

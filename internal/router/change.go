@@ -68,6 +68,11 @@ func (rs *Router) KeyChanges(after *Router) (changes []Change) {
 	return changes
 }
 
+// VersionChanges returns the handovers to a route with another version, whether or not that is deliberate.
+func (rs *Router) VersionChanges(after *Router) []Handover {
+	return rs.handovers(after, func(old, next *policy.Rule) bool { return old.Version != next.Version })
+}
+
 // changedSettings is like policy.Rule.ChangesKeys. But if old was deleted, a version that next already had is
 // no sign that the operator wants to discard old's keys.
 func (rs *Router) changedSettings(after *Router, old, next *policy.Rule) []string {
@@ -124,7 +129,7 @@ func (c Change) remedy() string {
 			discard += fmt.Sprintf(". To delete route %q, first deploy it with the key settings and version of route %q", old, next)
 		}
 	}
-	return fmt.Sprintf("To keep the keys, %s. To discard them, %s. A new version lets completed and held keys run again, so first read %s", keep, discard, procedure)
+	return fmt.Sprintf("To keep the keys, %s. To discard them, %s. If you have sent only test requests, a new version is harmless. Otherwise, it lets completed and held keys run again, so first read %s", keep, discard, procedure)
 }
 
 // handovers returns the pairs of an old and a next route that enforce the same request and satisfy match. It

@@ -40,7 +40,7 @@ func TestChangedKeySettingsInFileStore(t *testing.T) {
 		t.Errorf("validate changed the file (error %v)", err)
 	}
 
-	wantStartRejected(t, after, "routes[0].identity_header")
+	wantStartRejected(t, after, "routes[0].identity_header", "only test requests, a new version is harmless")
 	p.Relaunch()
 	p.Send(t, req)
 	up.WantExecutions(t, 1)
@@ -61,4 +61,43 @@ func TestRenamedWebhookRouteInFileStore(t *testing.T) {
 	p.Stop()
 	wantCheck(t, after, 2, "routes[0]", `"old"`)
 	wantStartRejected(t, after, `leave these requests on route "old"`)
+}
+
+func TestChangedKeySettingsInEmptyFileStore(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	path := filepath.Join(t.TempDir(), "keys.db")
+	before := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	after := before
+	after.Routes = harness.AccountPaymentsRoute
+	awaitDifferenceFrom := func(other harness.Config) {
+		snapshot := path + ".copy" // the proxy has locked the original
+		other.Store = harness.FileStoreAt(snapshot)
+		harness.Eventually(t, "the key settings to be stored", func() bool {
+			content, _ := os.ReadFile(path)
+			harness.WriteFile(t, snapshot, string(content))
+			_, stderr := checkStore(t, other)
+			return strings.Contains(stderr, "differ")
+		})
+	}
+
+	p := harness.Start(t, before)
+	awaitDifferenceFrom(after)
+	p.Reconfigure(t, after)
+	p.AwaitLog(t, "configuration rejected", "if the store still has no keys")
+	p.Stop()
+	wantCheck(t, after, 0, "harmless while the file has no keys")
+
+	p = harness.Start(t, after)
+	awaitDifferenceFrom(before)
+	req := harness.Request{Key: harness.NewKey(), Header: harness.AccountHeader()}
+	first := p.Send(t, req).WantFresh(t, 201)
+	p.Restart()
+	p.Send(t, req).WantReplayOf(t, first)
+	p.Stop()
+	if strings.Contains(p.Log.String(), "key settings changed") {
+		t.Error("the instance reports a mismatch")
+	}
+	wantStartRejected(t, before, "identity_header") // the new settings are protected
+	up.WantExecutions(t, 1)
 }

@@ -20,6 +20,9 @@ func wantStartRejected(t *testing.T, cfg harness.Config, words ...string) {
 		t.Errorf("got exit code %d, want 2 before serving", code)
 	}
 	p.AwaitLog(t, append(words, "key settings changed")...)
+	if strings.Contains(p.Log.String(), "purge") {
+		t.Error("the error suggests a purge")
+	}
 }
 
 // startDuringStoreOutage starts an instance that reaches its store only once it is serving.
@@ -63,4 +66,57 @@ func TestSecondRoute(t *testing.T) {
 		next.Send(t, held).WantRejected(t, 409, "outcome_unknown")
 		up.WantExecutions(t, 1)
 	})
+}
+
+// An idle old instance can write a key at any moment.
+func TestChangedKeySettingsInEmptySharedStore(t *testing.T) {
+	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
+		cfg := harness.Config{Store: s, UpstreamURL: harness.NewUpstream(t, harness.Created).URL, Routes: harness.PaymentsRoute}
+		harness.Start(t, cfg)
+		cfg.Routes = harness.AccountPaymentsRoute
+		awaitCheckFails(t, cfg)
+		wantStartRejected(t, cfg, "only test requests, a new version is harmless")
+	})
+}
+
+func TestRevertedVersionIsLoggedOnce(t *testing.T) {
+	t.Parallel()
+	const warning = "route version removed or rolled back"
+	s, up := harness.RedisStore(t), harness.NewUpstream(t, harness.Created)
+	with := func(settings string) harness.Config {
+		return harness.Config{Store: s, UpstreamURL: up.URL, Routes: "  - {name: payments, path: /pay" + settings + "}"}
+	}
+	// awaitSync returns once the store shows that an instance with the version is the latest to have compared its settings.
+	awaitSync := func(version string) { awaitCheckFails(t, with(version+", identity_header: X-Account")) }
+	const v2 = ", version: '2'"
+	running := harness.Start(t, with(""))
+	awaitSync("")
+	// The two instances take turns at being the latest, so wait for a route that only the new one has.
+	const refunds = v2 + "}\n  - {name: refunds, path: /refund"
+	upgraded := harness.Start(t, with(refunds))
+	awaitSync(refunds)
+	req := harness.Request{Key: harness.NewKey()}
+	upgraded.Send(t, req).WantFresh(t, 201)
+	wantCheck(t, with(""), 0)
+	upgraded.Stop()
+	awaitSync("")
+	running.Stop()
+
+	rolledBack := harness.Start(t, with(""))
+	rolledBack.AwaitLog(t, warning, `"warn"`, "payments")
+	rolledBack.Send(t, req).WantFresh(t, 201)
+	up.WantExecutions(t, 2)
+	rolledBack.AwaitMetrics(t, map[string]float64{mismatches: 0})
+	rolledBack.Stop()
+
+	reloaded := harness.Start(t, with(v2))
+	awaitSync(v2)
+	reloaded.Reconfigure(t, with(""))
+	reloaded.AwaitLog(t, warning)
+	reloaded.Stop()
+	for p, want := range map[*harness.Proxy]int{running: 0, upgraded: 0, rolledBack: 1, reloaded: 1} {
+		if got := strings.Count(p.Log.String(), warning); got != want {
+			t.Errorf("got %d warnings, want %d:\n%s", got, want, p.Log.String())
+		}
+	}
 }
