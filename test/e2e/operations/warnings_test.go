@@ -100,6 +100,14 @@ func TestTrafficRevealsWrongSetting(t *testing.T) {
 	}
 }
 
+func TestMissingIdentityWarningNamesPath(t *testing.T) {
+	t.Parallel()
+	forEachWatchedMode(t, func(t *testing.T, p watchedProxy) {
+		p.Send(t, harness.Request{Target: "/signup?token=sekrit", Key: "sekrit"})
+		p.AwaitLog(t, `"method":"POST","path":"/signup","reason":"missing_identity"`)
+	})
+}
+
 func TestDiscardedClientAddressRaisesWarning(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
