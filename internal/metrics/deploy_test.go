@@ -170,6 +170,25 @@ func TestDashboard(t *testing.T) {
 	golden(t, "testdata/dashboard_queries.yaml", queries)
 }
 
+// The first row shows the two metrics that the README says to alert on.
+func TestDashboardFirstRow(t *testing.T) {
+	var board struct{ Panels []panel }
+	if err := json.Unmarshal([]byte(read(t, dashboardFile)), &board); err != nil {
+		t.Fatal(err)
+	}
+	var queries []string
+	for _, p := range board.Panels {
+		if p.GridPos.Y == 1 {
+			queries = append(queries, p.Targets[0].Expr)
+		}
+	}
+	for _, name := range []string{"idemproxy_unresolved_keys", "idemproxy_store_data_loss_unacknowledged"} {
+		if !strings.Contains(strings.Join(queries, " "), name) {
+			t.Errorf("the first row does not show %s", name)
+		}
+	}
+}
+
 // substituteVariables replaces Grafana variables in query with sample values.
 func substituteVariables(query string) string {
 	return strings.NewReplacer("$__rate_interval", "5m", "$namespace", ".*", "$job", ".*", "$route", ".*").Replace(query)

@@ -1,6 +1,10 @@
 groups:
 - name: the queries of deploy/grafana/idemproxy.json
   rules:
+  - record: panel_52_0
+    expr: "sum(max by (namespace, job, route) (idemproxy_unresolved_keys{namespace=~\".*\",job=~\".*\",route=~\".*\"}))"
+  - record: panel_53_0
+    expr: "max(idemproxy_store_data_loss_unacknowledged{namespace=~\".*\",job=~\".*\"})"
   - record: panel_2_0
     expr: "sum(rate(idemproxy_requests_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_3_0
