@@ -49,8 +49,8 @@ groups:
           description: >-
             Clients that retry get 409 outcome_unknown until the key is resolved. With on_unknown_outcome: resend, retries recover by
             themselves; with release, as on webhook routes, they are EXECUTED AGAIN.
-            First list the keys with `idemproxy keys list --state unknown` and check whether the upstream executed them. Then release each
-            key with `idemproxy keys resolve --hash KEY_HASH --not-executed`, or mark it with `--executed`.
+            First list the keys with `idemproxy keys list --state unknown`, wait until their requests have ended, and check whether the
+            upstream executed them. Then run `idemproxy keys resolve --hash KEY_HASH` with `--executed` or `--not-executed`.
           runbook: docs/operations/troubleshooting.md#an-outcome-is-unknown
 
       # Webhook, release and resend routes recover when the client retries, so they get only the warning above.
