@@ -95,6 +95,7 @@ func demoConfig(listen, upstream string) *config.Config {
 	cfg.Admin.Listen, cfg.Control.Listen = "", "127.0.0.1:0"
 	cfg.Upstream.URL = upstream
 	cfg.Upstream.HealthPath = "/health"
+	cfg.Upstream.KeepAlive = false // the API drops connections on purpose, which would raise reused_connection
 	cfg.Log = config.LogConfig{Level: config.LevelWarn, Format: config.FormatConsole}
 	rule := cfg.Defaults
 	rule.Name, rule.Path, rule.Methods = "payments", "/payments", []string{http.MethodPost}

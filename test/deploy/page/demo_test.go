@@ -72,9 +72,10 @@ func TestDemoPayments(t *testing.T) {
 	// The visitor resolves the held key on the status page, and the next retry gets the recorded response.
 	before, status := totalCharges(t, url), openUnrestricted(t, url)
 	status.navigateBy("location.href = " + quote(js[string](b, "document.querySelector('.held a').href")))
-	status.waitText("#keys", js[string](b, "document.querySelector('.held code').textContent"))
-	status.click("#keys input")
-	status.click("#details")
+	key := js[string](b, "document.querySelector('.held code').textContent")
+	status.waitText("#keys", key)
+	status.fill("#key", key)
+	status.click("#by-key button")
 	status.waitState("unknown")
 	status.click("#found details summary")
 	status.click("#record button")
@@ -84,13 +85,25 @@ func TestDemoPayments(t *testing.T) {
 	if got := totalCharges(t, url); got != before {
 		t.Errorf("got %d charges after the retry, want %d", got, before)
 	}
+	status.wantNoDemoWarnings(url)
+}
+
+// wantNoDemoWarnings opens the status page of the demo at url, and checks that it shows no warning.
+func (b *tab) wantNoDemoWarnings(url string) {
+	b.t.Helper()
+	b.navigateBy("location.href = " + quote(url+"/status"))
+	b.waitText("#summary", "Unknown outcomes")
+	if got := js[[]string](b, "[...document.querySelectorAll(':is(#notices, #warnings) > *, #summary [data-tone=warn]')].map((e) => e.innerText)"); len(got) > 0 {
+		b.t.Errorf("the demo raised warnings: %q", got)
+	}
 }
 
 // The demo's streaming page shows the complete response exactly once, even if the user
 // interrupts the connection.
 func TestDemoStream(t *testing.T) {
 	t.Parallel()
-	b := open(t, startDemo(t), "/stream", "")
+	url := startDemo(t)
+	b := open(t, url, "/stream", "")
 	for i := range 2 {
 		b.waitText("#response", []string{"word by word", "I keep generating"}[i])
 		b.click("#button")
@@ -108,4 +121,5 @@ func TestDemoStream(t *testing.T) {
 	if requests := js[string](b, "document.querySelector('#requests').textContent"); requests != "1" {
 		t.Errorf("got %s upstream requests, want 1", requests)
 	}
+	openUnrestricted(t, url).wantNoDemoWarnings(url)
 }
