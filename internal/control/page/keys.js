@@ -2,12 +2,13 @@
 // in bulk.
 
 import { byId, clockTime, count, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
-import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, setSearch, staleFor, total } from "./scan.js";
+import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, selection, setSearch, sharedNote, staleFor, total } from "./scan.js";
 import { confirmExecuted, confirmRelease, initResolve } from "./resolve.js";
 import { find, initLookup } from "./lookup.js";
 
 const maxInFlight = 20;
 const maxTotals = 5;
+const longList = 20; // more unknown outcomes than this are easier to check in a file
 
 let proxy; // {call, now, readOnly, refresh}
 
@@ -29,6 +30,7 @@ function unknownRow(k) {
   box.ariaLabel = "Select " + (k.reference || k.key_hash.slice(0, 8));
   const reference = cell("Reference", k.reference, "reference");
   if (k.reference_inexact) reference.prepend(element("span", "(truncated or altered) ", "note"));
+  reference.append(element("span", "", "shared"));
   const row = element("tr");
   row.append(
     cell("", box), reference, cell("Request", [k.method, k.path].filter(Boolean).join(" ")),
@@ -55,7 +57,7 @@ function inFlightRow(k) {
   return li;
 }
 
-// fill updates list to show keys. It reuses existing rows to preserve selection and focus.
+// fill updates list to show keys. It reuses existing rows to preserve selected text and focus.
 function fill(list, keys, make, now) {
   const name = (k) => k.key_hash + " " + k.since + " " + k.cause; // a key that has changed gets a new row
   const names = new Set(keys.map(name));
@@ -81,18 +83,34 @@ function fill(list, keys, make, now) {
 }
 
 const boxes = () => [...byId("keys").querySelectorAll("input")];
-const selected = () => boxes().filter((box) => box.checked).map((box) => box.closest("tr").key);
+const keyOf = (box) => box.closest("tr").key;
+const selected = () => [...selection.values()];
 
-// showSelection updates the select-all checkbox and the action buttons.
+// setSelected adds keys to the selection or removes them from it.
+function setSelected(keys, checked) {
+  for (const k of keys) {
+    if (checked) selection.set(k.key_hash, k);
+    else selection.delete(k.key_hash);
+  }
+  showSelection();
+}
+
+// showSelection updates the checkboxes and the action buttons.
 function showSelection() {
   const all = boxes();
-  const n = selected().length;
-  byId("selection").hidden = byId("key-table").hidden = all.length === 0;
+  for (const box of all) box.checked = selection.has(keyOf(box).key_hash);
+  const n = selection.size;
+  const shown = all.filter((box) => box.checked).length;
+  byId("key-table").hidden = all.length === 0;
+  byId("selection").hidden = all.length === 0 && n === 0;
+  setText(byId("selection-note"), (n > shown ? count(n) + " selected, including " + count(n - shown) + " not shown." : "")
+    + (n > maxKeys ? " Select at most " + count(maxKeys) + " at a time." : ""));
   byId("release").hidden = byId("executed").hidden = proxy.readOnly();
-  byId("all").checked = n > 0 && n === all.length;
-  byId("all").indeterminate = n > 0 && n < all.length;
+  byId("all").checked = shown > 0 && shown === all.length;
+  byId("all").indeterminate = shown > 0 && shown < all.length;
   setText(byId("all-text"), "All " + count(all.length) + " shown");
-  byId("release").disabled = byId("executed").disabled = n === 0;
+  byId("release").disabled = byId("executed").disabled = n === 0 || n > maxKeys;
+  byId("clear").disabled = n === 0;
   setText(byId("release"), n === 0 ? "Release…" : "Release " + count(n) + (n === 1 ? " key…" : " keys…"));
   byId("details").hidden = n !== 1;
   if (!all.some((box) => box.tabIndex === 0) && all.length > 0) all[0].tabIndex = 0; // the whole list is a single tab stop
@@ -136,7 +154,9 @@ function show() {
   const groups = unknown.filter((group) => (!route || group.route === route) && (!cause || group.cause === cause));
   const found = oldest(groups, matches);
   fill(byId("keys"), found.slice(0, maxKeys), unknownRow, proxy.now());
+  for (const row of byId("keys").children) setText(row.querySelector(".shared"), sharedNote(row.key));
   const all = total(unknown);
+  byId("export").hidden = all <= longList;
   byId("filter").hidden = all === 0;
   setText(byId("keys-note"), (isComplete() ? "" : "Still scanning. ") + (all === 0 ? (isComplete() ? "No unknown outcomes." : "") : count(all) + (all === 1 ? " outcome is" : " outcomes are") + " unknown.")
     + (isSearching() ? " Still searching." : found.length > maxKeys ? " The oldest " + count(maxKeys) + " are shown." : all > 0 && found.length === 0 ? " None match the filters." : ""));
@@ -195,11 +215,9 @@ export function initKeys(p) {
     setSearch(byId("search").value);
     show();
   });
-  byId("all").addEventListener("change", () => {
-    for (const box of boxes()) box.checked = byId("all").checked;
-    showSelection();
-  });
-  byId("keys").addEventListener("change", showSelection);
+  byId("all").addEventListener("change", () => setSelected(boxes().map(keyOf), byId("all").checked));
+  byId("clear").addEventListener("click", () => setSelected(selected(), false));
+  byId("keys").addEventListener("change", ({ target }) => setSelected([keyOf(target)], target.checked));
   byId("keys").addEventListener("keydown", moveFocus);
   byId("keys").addEventListener("focusin", (event) => {
     for (const box of boxes()) box.tabIndex = box === event.target ? 0 : -1;

@@ -55,7 +55,8 @@ function recordForm(k) {
   const box = element("details");
   const form = element("form");
   form.id = "record";
-  form.append(element("p", "Retries will receive this response instead of being executed.", "note"));
+  form.append(element("p", "First check in your service that the item belongs to the client whose key you looked up, because a stranger can send "
+    + "someone else's reference. Retries will receive this response. If you can't confirm the owner, choose “Executed, response lost” instead.", "note"));
   const status = field(form, "status", "Status", "input", "201");
   status.inputMode = "numeric";
   const type = field(form, "type", "Content-Type", "input", "application/json");
@@ -80,7 +81,9 @@ function recordForm(k) {
   return box;
 }
 
-function showFound(k, note) {
+// showFound shows a key and the ways to resolve it. A response can be recorded only if the key was
+// looked up byClient, because a hash doesn't show who would receive that response.
+function showFound(k, { note, byClient } = {}) {
   const line = element("div", "", "line");
   const pill = element("span", labels[k.state] || k.state, "pill");
   pill.dataset.tone = tones[k.state] || "neutral";
@@ -100,7 +103,9 @@ function showFound(k, note) {
     const executed = element("button", "Executed, response lost…");
     executed.type = "button";
     executed.addEventListener("click", () => confirmExecuted([k], (done) => showResolved(k, done)));
-    parts.push(recordForm(k), executed);
+    const advice = "To record a response, check in your service which client owns the item, and look up the key by its value and that client. "
+      + "A hash doesn't show who sent the request.";
+    parts.push(byClient ? recordForm(k) : element("p", advice, "note"), executed);
   }
   const raw = element("details");
   raw.append(element("summary", "Raw JSON"), element("pre", JSON.stringify(k, null, 2)));
@@ -111,15 +116,15 @@ const get = (hash) => proxy.call("GET", "/api/keys/" + encodeURIComponent(hash))
 
 // showResolved fetches and shows a key after it was resolved.
 async function showResolved(k, note) {
-  showFound(await get(k.key_hash), note);
+  showFound(await get(k.key_hash), { note });
   byId("found").focus();
 }
 
 // showMatches shows the result of a lookup by key. If the value is ambiguous, the operator must choose.
-function showMatches({ keys, ambiguous }) {
+function showMatches({ keys, ambiguous }, byClient) {
   const box = byId("found");
   if (keys.length === 1 && !ambiguous) {
-    showFound(keys[0]);
+    showFound(keys[0], { byClient });
   } else if (keys.length === 0) {
     box.replaceChildren(element("strong", "No entry for this key and identity"), element("p",
       "This does not prove that the request was never executed. A typo, another route or identity, and an expired key give the same result. "
@@ -128,7 +133,7 @@ function showMatches({ keys, ambiguous }) {
     const title = keys.length > 1 ? "This value matches several keys" : "This route has more than one key source. Is this the key you mean?";
     box.replaceChildren(element("strong", title), ...keys.map((k) => {
       const button = element("button", "From " + k.key_source + ": " + labels[k.state], "choice");
-      button.addEventListener("click", () => find(k.key_hash));
+      button.addEventListener("click", () => find(k.key_hash, byClient));
       return button;
     }));
   }
@@ -168,9 +173,9 @@ async function lookUp(call, show) {
 }
 
 // find looks up a key by its hash and focuses the result.
-export async function find(hash) {
+export async function find(hash, byClient) {
   byId("hash").value = hash;
-  await lookUp(get(hash), showFound);
+  await lookUp(get(hash), (k) => showFound(k, { byClient }));
   byId("found").focus();
 }
 
@@ -186,6 +191,7 @@ export function initLookup(p) {
     event.preventDefault();
     const headers = [...byId("identity").querySelectorAll("input")].map((input) => [input.name, input.value.trim()]).filter(([, value]) => value);
     const body = { route: byId("key-route").value, key: byId("key").value.trim(), headers: Object.fromEntries(headers) };
-    lookUp(proxy.call("POST", "/api/lookup", body), showMatches);
+    const byClient = headers.length > 0 || byId("identity").children.length === 0; // a route without an identity has one client
+    lookUp(proxy.call("POST", "/api/lookup", body), (result) => showMatches(result, byClient));
   });
 }

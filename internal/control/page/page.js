@@ -83,10 +83,9 @@ function health(tone, text) {
   setText(byId("health"), text);
 }
 
-// notices shows banners at the top of the page. Each is {tone, text, since, tally, detail, errors}, where
-// the last four are optional.
-function notices(all) {
-  const box = byId("notices");
+// notices shows banners, by default at the top of the page. Each is {tone, text, since, tally, detail, errors},
+// where the last four are optional.
+function notices(all, box = byId("notices")) {
   while (box.children.length > all.length) box.lastChild.remove();
   all.forEach(({ tone, text, since, tally, detail, errors }, i) => {
     if (!box.children[i]) {
@@ -148,15 +147,16 @@ function showUnknown() {
 
 function show(all) {
   setText(byId("build"), [status.instance, status.version, "up " + formatDuration(status.uptime_seconds), "log level " + status.log_level].filter(Boolean).join(" · "));
+  showUnknown();
   showStat("rate", "Requests", all.measured ? rate(all.rate) : "–", "per second");
   showStat("flight", "In flight", count(all.inFlight), all.inFlight === 1 ? "request" : "requests");
   const errors = all.replayedErrors > 0 ? ", " + count(all.replayedErrors) + " with a 5xx error" : "";
   showStat("replayed", "Replayed", count(all.replayed), (all.replayed === 1 ? "retry" : "retries") + errors, errors && "warn");
-  showUnknown();
   const outside = status.unmatched_keys > 0 ? count(status.unmatched_keys) + " with a key, unguarded" : "passed through";
   showStat("passed", "Unmatched requests", count(status.passed_through), outside, status.unmatched_keys > 0 ? "warn" : "");
   showLatency();
   showHealth();
+  notices(trafficNotices(), byId("warnings"));
   setText(byId("upstream-url"), status.upstream);
   showUpstream(...upstreamState());
 }
@@ -213,7 +213,7 @@ const conditions = {
 };
 
 // trafficNotices returns one banner for each reason among the traffic warnings. They are guesses, so
-// they don't change the health badge.
+// they appear with the traffic and don't change the health badge.
 function trafficNotices() {
   const warnings = status.traffic_warnings || [];
   return [...new Set(warnings.map((w) => w.reason))].map((reason) => {
@@ -239,7 +239,6 @@ function showHealth() {
     return { tone, word, text, since: Date.parse(t.since), detail: t.detail, errors: t.errors };
   });
   health(all[0]?.tone || "good", all[0]?.word || "serving");
-  all.push(...trafficNotices());
   if (status.read_only) all.push({ tone: "neutral", text: "This page is read-only. Set control.token_file to resolve keys here." });
   notices(all);
   byId("acknowledge").hidden = status.read_only || !lostData();
@@ -298,7 +297,7 @@ byId("token-form").addEventListener("submit", async (event) => {
   if (token === "" || lostSince) return;
   byId("token").value = "";
   // The page has been usable while the keys were listed, so don't interrupt the operator.
-  if (!byId("open").contains(document.activeElement)) byId("lock").focus({ preventScroll: true });
+  if (!byId("open").contains(document.activeElement)) byId("summary").focus({ preventScroll: true });
 });
 byId("lock").addEventListener("click", () => {
   setToken("");

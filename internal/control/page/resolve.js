@@ -1,7 +1,7 @@
 // Resolving keys: the confirmation dialog and the API calls.
 
-import { byId, count, requestDetails, setText } from "./format.js";
-import { forget } from "./scan.js";
+import { byId, count, element, requestDetails, setText } from "./format.js";
+import { forget, sharedNote } from "./scan.js";
 
 let proxy; // {call, refresh}
 let pending; // {keys, onDone, resolution, summarize, submit} of the open dialog
@@ -20,8 +20,13 @@ function ask(keys, onDone, { title, text, button, resolution, summarize, submit 
   pending = { keys, onDone, resolution, summarize, submit };
   setText(byId("confirm-title"), title);
   setText(byId("confirm-text"), text);
-  byId("confirm-request").replaceChildren(keys.length === 1 ? requestDetails(keys[0]) : "");
-  setText(byId("confirm-hash"), keys.length === 1 ? keys[0].key_hash : "");
+  byId("confirm-request").replaceChildren(...keys.map((k) => {
+    const li = element("li");
+    li.append(element("span", sharedNote(k), "shared"), requestDetails(k), element("p", k.key_hash, "hash"));
+    return li;
+  }));
+  byId("confirm-request").hidden = keys.length === 0;
+  byId("confirm-shared").hidden = !keys.some(sharedNote);
   setText(byId("confirm-yes"), button);
   setText(byId("confirm-error"), "");
   byId("confirm").showModal();
@@ -35,9 +40,9 @@ export function confirmRelease(keys, onDone) {
   ask(keys, onDone, {
     title: "Release " + what + "?",
     text: inFlight
-      ? "A request with this key is in flight. If you release the key, a retry can run concurrently, and the operation would be executed twice. Release it only if you know that the first request has no effect."
+      ? "A request with this key is in flight. If you release the key, a retry can run concurrently, and the operation would be executed twice. Release it only if the request was not executed, and is no longer running or queued in the upstream."
       : (one ? "The next request with this key will be executed. Check the upstream first: the original request" : "The next request with each key will be executed. Check the upstream first: each original request")
-        + " may have been executed even after a 502, or may still be running even after a 504.",
+        + " may have been executed even after a 502, or may still be running even after a 504. Wait until it has ended, and if you aren't sure, leave the key unresolved.",
     button: "Release " + (one ? "it" : what),
     resolution: inFlight ? { not_executed: true, force: true } : { not_executed: true },
     summarize: (n) => (n === 1 ? "Released 1 key. Its next request will be executed." : "Released " + count(n) + " keys. Their next requests will be executed."),
@@ -49,7 +54,7 @@ export function confirmRelease(keys, onDone) {
 export function confirmExecuted(keys, onDone) {
   ask(keys, onDone, {
     title: "Mark " + (keys.length === 1 ? "this key" : count(keys.length) + " keys") + " as executed?",
-    text: "Retries will receive 409 response_not_stored and will not be executed or reconciled. Use this if the upstream executed the request but you do not have its response. To let retries succeed, record a response under Details instead.",
+    text: "Retries will receive 409 response_not_stored and will not be executed or reconciled. Use this if the upstream executed the request. If a client needs its response, cancel, check in the upstream who owns the item, and look up that client's key.",
     button: "Mark as executed",
     resolution: { executed: true },
     summarize: (n) => "Marked " + count(n) + (n === 1 ? " key" : " keys") + " as executed.",

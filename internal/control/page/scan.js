@@ -11,6 +11,7 @@ const pauseFactor = 19; // a pause, in multiples of its page's duration, for a d
 
 let partial; // results of the scan in progress
 let complete; // results of the last complete scan
+let shared = new Set(); // references that belong to more than one key
 let inFlightAt = 0; // when that scan started listing in-flight keys
 let running; // promise of the scan in progress
 let failure; // error of the last scan
@@ -19,14 +20,18 @@ let search = ""; // the text in the search box, in lowercase
 let searchEdits = 0; // number of changes to that text
 let searched = ""; // the search text, if it was unchanged throughout the last complete scan
 
+// selection holds the ticked keys by hash, including those that a search or filter hides.
+export const selection = new Map();
+
 const sleep = (ms) => new Promise((done) => { setTimeout(done, ms); });
 const timestamp = (k) => Date.parse(k.since) || Number.MAX_SAFE_INTEGER; // as strings, ".5Z" would sort after ".51Z"
 const older = (a, b) => timestamp(a) - timestamp(b);
+const groupName = (k) => JSON.stringify([k.state, k.route, k.cause]);
 
 // add adds a key to the group for its state, route and cause. A large group keeps only its oldest
-// and newest keys and those that match the search, and counts the rest.
+// and newest keys and those that are selected or match the search, and counts the rest.
 function add(groups, k) {
-  const name = JSON.stringify([k.state, k.route, k.cause]);
+  const name = groupName(k);
   if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: k.cause || "unreadable", keys: new Map(), dropped: 0 });
   const group = groups.get(name);
   group.keys.set(k.key_hash, k); // a scan may return a key twice
@@ -34,8 +39,9 @@ function add(groups, k) {
   const all = [...group.keys.values()].sort(older);
   const middle = all.splice(maxKeys, all.length - 2 * maxKeys);
   const matches = search ? middle.filter(matchesSearch).slice(0, maxKeys) : [];
-  group.dropped += middle.length - matches.length;
-  group.keys = new Map([...all, ...matches].map((k) => [k.key_hash, k]));
+  const kept = new Set([...matches, ...middle.filter((k) => selection.has(k.key_hash))]);
+  group.dropped += middle.length - kept.size;
+  group.keys = new Map([...all, ...kept].map((k) => [k.key_hash, k]));
 }
 
 // run scans the store, unknown outcomes first. To limit the load on the store, a long scan pauses
@@ -44,7 +50,10 @@ async function run(call) {
   let busy = 0;
   const found = new Map();
   const edits = searchEdits;
+  const hashes = new Map(); // the first key with each reference
+  const repeated = new Set();
   partial = found;
+  if (!complete) shared = repeated;
   let stateBegan;
   for (const state of ["unknown", "in_progress"]) {
     stateBegan = performance.now();
@@ -55,12 +64,21 @@ async function run(call) {
       const page = await call("GET", "/api/keys?limit=1000&state=" + state + after);
       const took = performance.now() - began;
       busy += took;
-      for (const k of page.keys) add(found, k);
+      for (const k of page.keys) {
+        add(found, k);
+        if (!hashes.has(k.reference)) hashes.set(k.reference, k.key_hash);
+        if (k.reference && hashes.get(k.reference) !== k.key_hash) repeated.add(k.reference);
+      }
       after = page.next && "&cursor=" + encodeURIComponent(page.next);
       if (after && page.keys.length < sparsePage && ++sparsePages > freePages) await sleep(pauseFactor * took);
     } while (after);
   }
   complete = found;
+  shared = repeated;
+  for (const [hash, k] of selection) {
+    const current = found.get(groupName(k))?.keys.get(hash);
+    if (!current || current.since !== k.since) selection.delete(hash); // no longer the request that the operator saw
+  }
   searched = searchEdits === edits ? search : "";
   inFlightAt = stateBegan;
   nextScanAt = isSearching() ? 0 : performance.now() + 3 * busy;
@@ -83,6 +101,7 @@ export async function advanceScan(call) {
 // forget removes resolved keys from the results. If any group has dropped keys, it discards all
 // results, because the next oldest keys are unknown.
 export function forget(keys) {
+  for (const k of keys) selection.delete(k.key_hash);
   const groups = [complete, partial].flatMap((found) => [...found?.values() || []]);
   for (const group of groups) for (const k of keys) group.keys.delete(k.key_hash);
   if (groups.some((group) => group.dropped > 0)) partial = complete = undefined;
@@ -91,6 +110,9 @@ export function forget(keys) {
 
 // isComplete reports whether the results cover the whole store.
 export const isComplete = () => complete !== undefined;
+
+// sharedNote returns a warning if another unfinished key has k's reference, or else "".
+export const sharedNote = (k) => (shared.has(k.reference) ? "Another key has this reference" : "");
 
 // setSearch sets the text that matchesSearch looks for.
 export function setSearch(text) {

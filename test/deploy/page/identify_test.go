@@ -17,6 +17,12 @@ const referenceRoutes = `[{name: payments, path: "/api/payments/{rest...}", refe
 // loseResponse creates an unknown outcome for a request with the given details.
 func (p *proxy) loseResponse(t *testing.T, key, path, requestID, reference string) {
 	t.Helper()
+	p.loseResponseOf(t, "acme-corporation", key, path, requestID, reference)
+}
+
+// loseResponseOf is like loseResponse, for the given client.
+func (p *proxy) loseResponseOf(t *testing.T, account, key, path, requestID, reference string) {
+	t.Helper()
 	body, _ := json.Marshal(map[string]string{"ref": reference}) // cannot fail for this type
 	r, err := http.NewRequest(http.MethodPost, p.url+path, strings.NewReader(string(body)))
 	if err != nil {
@@ -25,7 +31,7 @@ func (p *proxy) loseResponse(t *testing.T, key, path, requestID, reference strin
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("Idempotency-Key", key)
 	r.Header.Set("X-Request-Id", requestID)
-	r.Header.Set("X-Account", "acme-corporation")
+	r.Header.Set("X-Account", account)
 	res, err := http.DefaultClient.Do(r)
 	if err != nil {
 		t.Fatal(err)
@@ -94,6 +100,14 @@ func TestSearchLongList(t *testing.T) {
 	b.waitText("#keys-note", "4,001 outcomes are unknown.")
 	b.search("ORDER-1001", "req-1")
 	b.waitText("#keys-note", "4,001 outcomes are unknown.")
+
+	b.click("#keys input")
+	b.fill("#search", "/")
+	b.waitRows(1000)
+	b.until("!document.querySelector('#keys-note').textContent.includes('Still')")
+	b.click("#all")
+	b.waitText("#selection-note", "1,001 selected, including 1 not shown. Select at most 1,000")
+	b.until("document.querySelector('#release').disabled")
 }
 
 // A key that is marked as executed, from the list or from its details, is never executed again.

@@ -77,7 +77,7 @@ func takeScreenshot(t *testing.T) []byte {
 	}
 	b.until(up(30))
 	for i := range 3 {
-		p.loseResponse(t, fmt.Sprint("drop-", i), "/api/payments", fmt.Sprint("req-7f3a", i), fmt.Sprint("ORDER-100", i))
+		p.loseResponse(t, fmt.Sprint("gateway-", i), "/api/payments", fmt.Sprint("req-7f3a", i), fmt.Sprint("ORDER-100", i))
 	}
 	b.until(up(55))
 	p.sendHanging(t, u, "/api/payments", "hang-1")

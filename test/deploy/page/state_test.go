@@ -58,7 +58,8 @@ func TestKeyboardAndNames(t *testing.T) {
 	b.typeText(token)
 	b.press("Enter")
 	b.waitRows(1)
-	b.until("document.activeElement.id === 'lock'")
+	b.until("document.activeElement.id === 'summary'")
+	b.typeText(" ") // must not sign out
 
 	var order []string
 	for range 30 {
@@ -169,9 +170,9 @@ func TestTrafficWarnings(t *testing.T) {
 	}
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
-	b.waitText("#notices", "Check route orders: request has a key but no identity (2 times")
-	b.waitText("#notices", "a route of its own")
-	b.waitText("#notices", "matches no route (once")
+	b.waitText("#warnings", "Check route orders: request has a key but no identity (2 times")
+	b.waitText("#warnings", "a route of its own")
+	b.waitText("#warnings", "matches no route (once")
 	b.waitText("#health", "serving")
 	b.screenshot("traffic-warnings")
 }
