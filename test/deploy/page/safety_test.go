@@ -114,3 +114,14 @@ func TestFactsBeforeGuesses(t *testing.T) {
 		b.screenshot(name)
 	}
 }
+
+// Space after signing in scrolls the page instead of signing out.
+func TestSpaceAfterSignIn(t *testing.T) {
+	t.Parallel()
+	p := start(t, setup{upstream: newUpstream(t).URL, routes: routes})
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	b.until("document.querySelector('#token').value === ''") // the focus has moved
+	b.typeText(" ")
+	b.until("scrollY > 0 && sessionStorage.length === 1")
+}

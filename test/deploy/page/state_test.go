@@ -59,7 +59,6 @@ func TestKeyboardAndNames(t *testing.T) {
 	b.press("Enter")
 	b.waitRows(1)
 	b.until("document.activeElement.id === 'summary'")
-	b.typeText(" ") // must not sign out
 
 	var order []string
 	for range 30 {
