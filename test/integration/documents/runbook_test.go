@@ -33,13 +33,13 @@ func TestRunbookScript(t *testing.T) {
 		fmt.Fprintf(w, `{"data": [%s]}`, found)
 	}))
 	t.Cleanup(api.Close)
-	const export = "reference,reference_inexact,outcome,response_status,response_headers,response_body\ninv-2,false,,,,\ninv-3,false,,,,\n"
+	const export = "reference,reference_inexact,outcome,response_status,response_headers,response_body\ninv-2,false,,,,\ninv-3,false,,,,\ninv-4,false,,,,\ninv-4,false,,,,\n"
 
 	for _, test := range []struct {
 		name, headers, output string
 		succeeds              bool
 	}{
-		{"with a token", `{"Authorization": "Bearer valid"}`, "inv-2 executed\ninv-3 not-executed\n", true},
+		{"with a token", `{"Authorization": "Bearer valid"}`, "inv-2 executed\ninv-3 not-executed\ninv-4 needs a manual check\n", true},
 		{"without a token", "{}", "The search cannot find inv-1.", false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
