@@ -109,8 +109,17 @@ func (t *table) fill(ctx context.Context, o options) error {
 	}
 	defer database.Close()
 	t.results = make([][]result, len(t.faults))
+	// A spike keeps the machine busy, which would prolong the outages of other rows.
+	return errors.Join(t.fillRows(ctx, o, database, false), t.fillRows(ctx, o, database, true))
+}
+
+// fillRows measures either the rows with spikes or the others.
+func (t *table) fillRows(ctx context.Context, o options, database *testenv.Postgres, spikes bool) error {
 	slots := make(chan struct{}, parallelRows)
 	return concurrently(t.faults, func(i int, f fault) (err error) {
+		if f.spikes != spikes {
+			return nil
+		}
 		slots <- struct{}{}
 		defer func() { <-slots }()
 		if ctx.Err() != nil {
