@@ -85,6 +85,7 @@ function fill(list, keys, make, now) {
 const boxes = () => [...byId("keys").querySelectorAll("input")];
 const keyOf = (box) => box.closest("tr").key;
 const selected = () => [...selection.values()];
+const hiddenCount = () => selection.size - boxes().filter((box) => box.checked).length;
 
 // setSelected adds keys to the selection or removes them from it.
 function setSelected(keys, checked) {
@@ -223,6 +224,6 @@ export function initKeys(p) {
     for (const box of boxes()) box.tabIndex = box === event.target ? 0 : -1;
   });
   byId("details").addEventListener("click", () => find(selected()[0].key_hash));
-  byId("release").addEventListener("click", () => confirmRelease(selected(), showResolved));
-  byId("executed").addEventListener("click", () => confirmExecuted(selected(), showResolved));
+  byId("release").addEventListener("click", () => confirmRelease(selected(), showResolved, hiddenCount()));
+  byId("executed").addEventListener("click", () => confirmExecuted(selected(), showResolved, hiddenCount()));
 }

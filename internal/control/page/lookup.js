@@ -8,6 +8,9 @@ const tones = { free: "neutral", in_progress: "busy", unknown: "bad", completed:
 
 let proxy; // {call, now, readOnly, refresh}
 let routes = []; // from GET /api/status
+let latestCall; // the only lookup whose result may be shown
+
+const hasIdentityFields = () => byId("identity").children.length > 0;
 
 // describe returns a paragraph that explains the key's state.
 function describe(k) {
@@ -55,8 +58,12 @@ function recordForm(k) {
   const box = element("details");
   const form = element("form");
   form.id = "record";
-  form.append(element("p", "First check in your service that the item belongs to the client whose key you looked up, because a stranger can send "
-    + "someone else's reference. Retries will receive this response. If you can't confirm the owner, choose “Executed, response lost” instead.", "note"));
+  const advice = hasIdentityFields()
+    ? "First check in your service that the item belongs to the client whose key you looked up, because a stranger can send "
+      + "someone else's reference. Retries will receive this response. If you can't confirm the owner, choose “Executed, response lost” instead."
+    : "This route has no identity, so anyone who repeats the request with this key can receive the response. "
+      + "Unless all of the route's clients may see it, choose “Executed, response lost” instead.";
+  form.append(element("p", advice, "note"));
   const status = field(form, "status", "Status", "input", "201");
   status.inputMode = "numeric";
   const type = field(form, "type", "Content-Type", "input", "application/json");
@@ -104,7 +111,8 @@ function showFound(k, { note, byClient } = {}) {
     executed.type = "button";
     executed.addEventListener("click", () => confirmExecuted([k], (done) => showResolved(k, done)));
     const advice = "To record a response, check in your service which client owns the item, and look up the key by its value and that client. "
-      + "A hash doesn't show who sent the request.";
+      + "A hash doesn't show who sent the request. If you can't look it up that way, as on a route that uses JWTs or fingerprints, "
+      + "mark it as executed with “Executed, response lost”.";
     parts.push(byClient ? recordForm(k) : element("p", advice, "note"), executed);
   }
   const raw = element("details");
@@ -160,23 +168,31 @@ export function setLookupRoutes(all) {
   showIdentityFields();
 }
 
-// lookUp waits for an API call, and passes its result to show or shows its error.
+// clearResult removes the result, and discards that of any lookup in progress.
+function clearResult() {
+  latestCall = undefined;
+  byId("found").replaceChildren();
+  byId("found").removeAttribute("aria-busy");
+}
+
+// lookUp waits for an API call, and passes its result to show or shows its error. If the call has
+// been superseded, it shows nothing and returns false.
 async function lookUp(call, show) {
   const box = byId("found");
   box.setAttribute("aria-busy", "true");
-  try {
-    show(await call);
-  } catch (error) {
-    box.replaceChildren(element("p", error.message, "error"));
-  }
+  latestCall = call;
+  const [{ value, reason }] = await Promise.allSettled([call]);
+  if (call !== latestCall) return false;
+  if (reason) box.replaceChildren(element("p", reason.message, "error"));
+  else show(value);
   box.removeAttribute("aria-busy");
+  return true;
 }
 
 // find looks up a key by its hash and focuses the result.
 export async function find(hash, byClient) {
   byId("hash").value = hash;
-  await lookUp(get(hash), (k) => showFound(k, { byClient }));
-  byId("found").focus();
+  if (await lookUp(get(hash), (k) => showFound(k, { byClient }))) byId("found").focus();
 }
 
 // initLookup registers the event handlers of the lookup forms.
@@ -187,11 +203,12 @@ export function initLookup(p) {
     lookUp(get(byId("hash").value.trim()), showFound);
   });
   byId("key-route").addEventListener("change", showIdentityFields);
+  byId("by-key").addEventListener("input", clearResult); // the result belongs to the previous key and client
   byId("by-key").addEventListener("submit", (event) => {
     event.preventDefault();
     const headers = [...byId("identity").querySelectorAll("input")].map((input) => [input.name, input.value.trim()]).filter(([, value]) => value);
     const body = { route: byId("key-route").value, key: byId("key").value.trim(), headers: Object.fromEntries(headers) };
-    const byClient = headers.length > 0 || byId("identity").children.length === 0; // a route without an identity has one client
+    const byClient = headers.length > 0 || !hasIdentityFields(); // without an identity, there is no client to name, and recordForm warns
     lookUp(proxy.call("POST", "/api/lookup", body), (result) => showMatches(result, byClient));
   });
 }

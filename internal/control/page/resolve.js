@@ -15,8 +15,8 @@ export async function record(k, response) {
 }
 
 // ask opens the confirmation dialog. If the operator confirms, resolution is applied to the keys, and
-// onDone receives summarize's text for the number of resolved keys.
-function ask(keys, onDone, { title, text, button, resolution, summarize, submit = submitResolution }) {
+// onDone receives summarize's text for the number of resolved keys. hidden is how many of the keys the list doesn't show.
+function ask(keys, onDone, { title, text, button, resolution, summarize, hidden = 0, submit = submitResolution }) {
   pending = { keys, onDone, resolution, summarize, submit };
   setText(byId("confirm-title"), title);
   setText(byId("confirm-text"), text);
@@ -27,17 +27,20 @@ function ask(keys, onDone, { title, text, button, resolution, summarize, submit 
   }));
   byId("confirm-request").hidden = keys.length === 0;
   byId("confirm-shared").hidden = !keys.some(sharedNote);
+  byId("confirm-hidden").hidden = hidden === 0;
+  setText(byId("confirm-hidden"), "The search or filters hide " + count(hidden) + (hidden === 1 ? " selected key, which is" : " selected keys, which are") + " included below.");
   setText(byId("confirm-yes"), button);
   setText(byId("confirm-error"), "");
   byId("confirm").showModal();
 }
 
 // confirmRelease asks for confirmation, releases the keys and calls onDone with a summary.
-export function confirmRelease(keys, onDone) {
+export function confirmRelease(keys, onDone, hidden) {
   const one = keys.length === 1;
   const what = one ? "this key" : count(keys.length) + " keys";
   const inFlight = keys[0].state === "in_progress";
   ask(keys, onDone, {
+    hidden,
     title: "Release " + what + "?",
     text: inFlight
       ? "A request with this key is in flight. If you release the key, a retry can run concurrently, and the operation would be executed twice. Release it only if the request was not executed, and is no longer running or queued in the upstream."
@@ -51,10 +54,11 @@ export function confirmRelease(keys, onDone) {
 
 // confirmExecuted asks for confirmation, marks the keys as executed with their responses lost, and
 // calls onDone with a summary.
-export function confirmExecuted(keys, onDone) {
+export function confirmExecuted(keys, onDone, hidden) {
   ask(keys, onDone, {
+    hidden,
     title: "Mark " + (keys.length === 1 ? "this key" : count(keys.length) + " keys") + " as executed?",
-    text: "Retries will receive 409 response_not_stored and will not be executed or reconciled. Use this if the upstream executed the request. If a client needs its response, cancel, check in the upstream who owns the item, and look up that client's key.",
+    text: "Retries will receive 409 response_not_stored and will not be executed or reconciled. Use this if the upstream executed the request. If a client needs its response, cancel, check in the upstream who owns the item, and look up that client's key. If you can't, as on a route that uses JWTs or fingerprints, mark the key as executed.",
     button: "Mark as executed",
     resolution: { executed: true },
     summarize: (n) => "Marked " + count(n) + (n === 1 ? " key" : " keys") + " as executed.",

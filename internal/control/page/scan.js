@@ -11,7 +11,7 @@ const pauseFactor = 19; // a pause, in multiples of its page's duration, for a d
 
 let partial; // results of the scan in progress
 let complete; // results of the last complete scan
-let shared = new Set(); // references that belong to more than one key
+const shared = new Set(); // references seen on more than one key, kept while any unfinished key has them
 let inFlightAt = 0; // when that scan started listing in-flight keys
 let running; // promise of the scan in progress
 let failure; // error of the last scan
@@ -51,9 +51,7 @@ async function run(call) {
   const found = new Map();
   const edits = searchEdits;
   const hashes = new Map(); // the first key with each reference
-  const repeated = new Set();
   partial = found;
-  if (!complete) shared = repeated;
   let stateBegan;
   for (const state of ["unknown", "in_progress"]) {
     stateBegan = performance.now();
@@ -67,14 +65,14 @@ async function run(call) {
       for (const k of page.keys) {
         add(found, k);
         if (!hashes.has(k.reference)) hashes.set(k.reference, k.key_hash);
-        if (k.reference && hashes.get(k.reference) !== k.key_hash) repeated.add(k.reference);
+        if (k.reference && hashes.get(k.reference) !== k.key_hash) shared.add(k.reference);
       }
       after = page.next && "&cursor=" + encodeURIComponent(page.next);
       if (after && page.keys.length < sparsePage && ++sparsePages > freePages) await sleep(pauseFactor * took);
     } while (after);
   }
   complete = found;
-  shared = repeated;
+  for (const reference of shared) if (!hashes.has(reference)) shared.delete(reference);
   for (const [hash, k] of selection) {
     const current = found.get(groupName(k))?.keys.get(hash);
     if (!current || current.since !== k.since) selection.delete(hash); // no longer the request that the operator saw
@@ -111,7 +109,7 @@ export function forget(keys) {
 // isComplete reports whether the results cover the whole store.
 export const isComplete = () => complete !== undefined;
 
-// sharedNote returns a warning if another unfinished key has k's reference, or else "".
+// sharedNote returns a warning if another key was seen with k's reference, or else "".
 export const sharedNote = (k) => (shared.has(k.reference) ? "Another key has this reference" : "");
 
 // setSearch sets the text that matchesSearch looks for.

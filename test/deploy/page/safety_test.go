@@ -32,6 +32,7 @@ func TestSharedReference(t *testing.T) {
 	b.click("#keys input")
 	b.click("#release")
 	b.until("document.querySelector('#confirm-shared').checkVisibility()")
+	b.until("!document.querySelector('#confirm-hidden').checkVisibility()")
 	b.checkAccessibility("shared")
 	b.click("#confirm-no")
 
@@ -40,6 +41,7 @@ func TestSharedReference(t *testing.T) {
 		b.fill("#key", "order-7") // without a client
 		b.click(button)
 		b.waitText("#found", "req-stranger")
+		b.waitText("#found", "JWTs or fingerprints, mark it as executed")
 		if js[bool](b, "document.querySelector('#record') !== null") {
 			t.Errorf("%s offers to record a response for an unnamed client", button)
 		}
@@ -55,6 +57,56 @@ func TestSharedReference(t *testing.T) {
 	if n := executions.Load(); n != 3 {
 		t.Errorf("got %d executions, want 3", n)
 	}
+
+	// The mark outlasts the resolved twin. A new key shows that another scan has finished.
+	p.loseResponseOf(t, "acme", "order-9", "/pay", "req-later", "inv-9")
+	b.search("req-later", "inv-9")
+	b.search("req-stranger", "Another key has this reference")
+}
+
+// The record form never belongs to another client than the one in the lookup form.
+func TestStaleLookup(t *testing.T) {
+	t.Parallel()
+	p := start(t, setup{upstream: newUpstream(t).URL, routes: `[{name: payments, path: /pay, identity_header: X-Account}]`})
+	for _, account := range []string{"acme", "other"} {
+		p.loseResponseOf(t, account, "gateway-"+account, "/pay", "req-"+account, "")
+	}
+	b := open(t, p.control, "/#token="+token, "")
+	b.waitRows(2)
+	b.lookUp("gateway-acme", "acme")
+	b.waitText("#found", "req-acme")
+	b.fill("#identity input", "other")
+	b.until("document.querySelector('#found').children.length === 0")
+
+	// The next lookup's response is held back until deliver is called.
+	js[bool](b, `(() => {
+		const { json } = Response.prototype;
+		Response.prototype.json = async function () {
+			const body = await json.call(this);
+			if (this.url.endsWith("/api/lookup") && !window.deliver) await new Promise((done) => { window.deliver = done; });
+			return body;
+		};
+		return true;
+	})()`)
+	b.lookUp("gateway-acme", "acme")
+	b.until("window.deliver !== undefined")
+	b.lookUp("gateway-other", "other")
+	b.waitText("#found", "req-other")
+	js[bool](b, "deliver(), new Promise((done) => setTimeout(done, 0, true))")
+	b.waitText("#found", "req-other")
+}
+
+func TestRecordWithoutIdentity(t *testing.T) {
+	t.Parallel()
+	p := start(t, setup{upstream: newUpstream(t).URL, routes: referenceRoutes})
+	p.loseResponse(t, "drop-1", "/api/payments/a", "req", "ORDER-1")
+	b := open(t, p.control, "/#token="+token, "")
+	b.waitRows(1)
+	b.fill("#key", "drop-1")
+	b.click("#by-key button")
+	b.waitState("unknown")
+	b.click("#found summary")
+	b.waitText("#record", "anyone who repeats the request with this key can receive the response")
 }
 
 // A selected key stays selected until it is resolved, and the confirmation lists it even if a search hides it.
@@ -74,10 +126,15 @@ func TestSelectionSurvivesSearch(t *testing.T) {
 		b.click("#keys input")
 	}
 	b.waitText("#selection-note", "3 selected, including 2 not shown.")
+	b.click("#executed")
+	b.waitText("#confirm-hidden:not([hidden])", "hide 2 selected keys")
+	b.waitText("#confirm-text", "JWTs or fingerprints, mark the key as executed")
+	b.click("#confirm-no")
 	// Another operator removes the third key.
 	p.callAPI(t, http.MethodDelete, "/api/keys/"+js[string](b, "document.querySelector('#keys .hash').textContent"))
 	b.waitText("#release", "Release 2 keys…")
 	b.click("#release")
+	b.waitText("#confirm-hidden:not([hidden])", "hide 2 selected keys")
 	b.waitText("#confirm-request", "ORDER-0")
 	b.waitText("#confirm-request", "ORDER-1")
 	b.click("#confirm-yes")
