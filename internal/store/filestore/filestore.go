@@ -224,18 +224,16 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	return page, next, s.readError(err)
 }
 
-// listedEntry decodes an entry for List. It returns the zero Entry if the entry is internal or
-// corrupt.
+// listedEntry decodes an entry for List. It returns the zero Entry if the entry is internal or its
+// header is corrupt, which also makes Open fail. An entry with corrupt data is listed without the data.
 func listedEntry(number uint64, value []byte, now int64) driver.Entry {
 	st, err := decode(number, value)
 	if err != nil || !driver.IsListed(st.id) {
 		return driver.Entry{}
 	}
 	e := st.Entry(st.id, now)
-	if e.Size > driver.MaxListedData {
+	if e.Size > driver.MaxListedData || st.check(number) != nil {
 		e.Data = nil
-	} else if st.check(number) != nil {
-		return driver.Entry{}
 	}
 	e.Data = bytes.Clone(e.Data)
 	return e

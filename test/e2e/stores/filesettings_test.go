@@ -70,26 +70,17 @@ func TestChangedKeySettingsInEmptyFileStore(t *testing.T) {
 	before := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
 	after := before
 	after.Routes = harness.AccountPaymentsRoute
-	awaitDifferenceFrom := func(other harness.Config) {
-		snapshot := path + ".copy" // the proxy has locked the original
-		other.Store = harness.FileStoreAt(snapshot)
-		harness.Eventually(t, "the key settings to be stored", func() bool {
-			content, _ := os.ReadFile(path)
-			harness.WriteFile(t, snapshot, string(content))
-			_, stderr := checkStore(t, other)
-			return strings.Contains(stderr, "differ")
-		})
-	}
 
 	p := harness.Start(t, before)
-	awaitDifferenceFrom(after)
+	awaitDifferenceFrom(t, path, after)
 	p.Reconfigure(t, after)
 	p.AwaitLog(t, "configuration rejected", "if the store still has no keys")
 	p.Stop()
 	wantCheck(t, after, 0, "harmless while the file has no keys")
 
 	p = harness.Start(t, after)
-	awaitDifferenceFrom(before)
+	p.AwaitLog(t, "old key settings dropped", `"info"`)
+	awaitDifferenceFrom(t, path, before)
 	req := harness.Request{Key: harness.NewKey(), Header: harness.AccountHeader()}
 	first := p.Send(t, req).WantFresh(t, 201)
 	p.Restart()
@@ -99,5 +90,46 @@ func TestChangedKeySettingsInEmptyFileStore(t *testing.T) {
 		t.Error("the instance reports a mismatch")
 	}
 	wantStartRejected(t, before, "identity_header") // the new settings are protected
+
+	content, _ := os.ReadFile(path)
+	harness.WriteFile(t, path, strings.ReplaceAll(string(content), `{"execution":`, `{"corrupted":`))
+	wantCheck(t, before, 2, "identity_header") // a corrupt key is still a key
+	wantStartRejected(t, before, "identity_header")
+	p.Relaunch()
+	p.Send(t, req).WantRejected(t, 503, "record_unreadable")
 	up.WantExecutions(t, 1)
+}
+
+func TestRevertedVersionInFileStore(t *testing.T) {
+	t.Parallel()
+	const warning, v2 = "route version removed or rolled back", ", version: '2'"
+	path, up := filepath.Join(t.TempDir(), "keys.db"), harness.NewUpstream(t, harness.Created)
+	with := func(settings string) harness.Config {
+		return harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: "  - {name: payments, path: /pay" + settings + "}"}
+	}
+	for i, version := range []string{v2, ""} {
+		p := harness.Start(t, with(version))
+		awaitDifferenceFrom(t, path, with(version+", identity_header: X-Account"))
+		p.Stop()
+		if strings.Contains(p.Log.String(), warning) {
+			t.Errorf("start %d warns although the store is empty", i)
+		}
+	}
+	p := harness.Start(t, with(v2))
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
+	p.Reconfigure(t, with(""))
+	p.AwaitLog(t, warning)
+}
+
+// awaitDifferenceFrom waits until the file at path holds key settings that differ from other's.
+func awaitDifferenceFrom(t *testing.T, path string, other harness.Config) {
+	t.Helper()
+	snapshot := path + ".copy" // the proxy has locked the original
+	other.Store = harness.FileStoreAt(snapshot)
+	harness.Eventually(t, "the key settings to be stored", func() bool {
+		content, _ := os.ReadFile(path)
+		harness.WriteFile(t, snapshot, string(content))
+		_, stderr := checkStore(t, other)
+		return strings.Contains(stderr, "differ")
+	})
 }
