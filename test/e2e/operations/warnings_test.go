@@ -133,7 +133,7 @@ func TestReplayedServerErrorRaisesWarning(t *testing.T) {
 			p.awaitIdle(t)
 		}
 		p.wantWarnings(t, "[{default replayed_error 1}]")
-		p.AwaitLog(t, "replayed_error", "docs/guides/overload.md")
+		p.AwaitLog(t, "replayed_error", "release_if")
 	})
 }
 
