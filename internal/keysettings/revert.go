@@ -1,7 +1,6 @@
 package keysettings
 
 import (
-	"net/http"
 	"slices"
 
 	"idemproxy/internal/router"
@@ -28,10 +27,12 @@ func (c *Checker) RevertedRoutes() (names []string) {
 
 // hadVersion reports whether one of the routers gave one of h's requests the version of h.Next.
 func hadVersion(routers []*router.Router, h router.Handover) bool {
-	return slices.ContainsFunc(routers, func(rs *router.Router) bool {
-		return slices.ContainsFunc(h.Requests, func(r *http.Request) bool {
-			rt := rs.Match(r, nil)
-			return rt != nil && rt.Rule.Version == h.Next.Rule.Version
-		})
-	})
+	for _, rs := range routers {
+		for _, r := range h.Requests {
+			if rt := rs.Match(r, nil); rt != nil && rt.Rule.Version == h.Next.Rule.Version {
+				return true
+			}
+		}
+	}
+	return false
 }
