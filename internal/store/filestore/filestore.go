@@ -224,16 +224,46 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	return page, next, s.readError(err)
 }
 
-// listedEntry decodes an entry for List. It returns the zero Entry if the entry is internal or its
-// header is corrupt, which also makes Open fail. An entry with corrupt data is listed without the data.
+var errHasKey = errors.New("the file has a key")
+
+// HasNoKeys reports whether the whole file can be read, and holds only internal or expired entries. Unlike List, it
+// doesn't skip corrupt entries.
+func (s *Store) HasNoKeys(ctx context.Context) bool {
+	f, err := s.begin(ctx)
+	if err != nil {
+		return false
+	}
+	err = recoverPanics(func() error {
+		ctx, cancel := context.WithTimeout(ctx, s.timeout)
+		defer cancel()
+		tx, err := f.snapshot(ctx)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = tx.Rollback() }()
+		return tx.Bucket([]byte(bucketName)).ForEach(func(k, v []byte) error {
+			st, err := decode(binary.BigEndian.Uint64(k), v)
+			if err == nil && driver.IsListed(st.id) && st.Alive(s.now()) {
+				return errHasKey
+			}
+			return err
+		})
+	})
+	return err == nil
+}
+
+// listedEntry decodes an entry for List. It returns the zero Entry if the entry is internal or
+// corrupt.
 func listedEntry(number uint64, value []byte, now int64) driver.Entry {
 	st, err := decode(number, value)
 	if err != nil || !driver.IsListed(st.id) {
 		return driver.Entry{}
 	}
 	e := st.Entry(st.id, now)
-	if e.Size > driver.MaxListedData || st.check(number) != nil {
+	if e.Size > driver.MaxListedData {
 		e.Data = nil
+	} else if st.check(number) != nil {
+		return driver.Entry{}
 	}
 	e.Data = bytes.Clone(e.Data)
 	return e
