@@ -36,9 +36,9 @@ func (d *delivery) checkNotKnownDown() {
 	isTrial := in.NoHealthPath && !slices.ContainsFunc(d.earlierLosses(), func(earlier *delivery) bool {
 		return earlier.from > since+slack && earlier.request.from > d.from-trialInterval
 	})
-	pathSeemsDeleted := d.status == http.StatusNotFound && in.probes.has(func(p *probe) bool {
+	pathSeemsDeleted := in.probes.has(func(p *probe) bool {
 		return p.status == http.StatusNotFound && p.to <= d.from && !in.passedBetween(r.host, span{p.to, d.from}) &&
-			(p.to <= d.from-outageTimeout || p.from <= since)
+			(p.to <= d.from-outageTimeout || p.from <= since && d.status == http.StatusNotFound)
 	})
 	// When one host is down, the keys of another wait only for probeGrace, which a slow connection exceeds.
 	probeWasSlow := in.TwoHosts && evidence != failedProbe && in.faultsIn(span{since + outageTimeout, d.from}, packetsDropped, backendSilent, dnsSlow) != nil
@@ -121,7 +121,7 @@ func (in *instance) knownDown(host string, now time.Duration) (since time.Durati
 		consider(at, "a refused connection", mainHost, secondHost)
 	}
 	for _, p := range in.pauses.where(func(p pause) bool { return p.abandoned }) {
-		consider(p.granted.to-slack, "an abandoned pause", mainHost, secondHost)
+		consider(p.granted.to-slack, "an abandoned pause", mainHost, secondHost, upstreamHost)
 	}
 	return since, evidence
 }

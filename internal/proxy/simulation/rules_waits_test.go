@@ -70,7 +70,9 @@ func (r *request) checkEndsInTime() {
 		return wait.to > period.to && len(faults) == 1 && faults[0].covers(period) && slices.Contains(kinds, faults[0].kind)
 	}
 	if r.isSoleAttempt() && !r.hadPause() && r.host != unknownHost && in.Capacity == 0 { // a wait for a turn could come first
-		if outlasts(r.storeLimit()+storeTimeout, storeSilent, storeFrozen) || outlasts(r.storeLimit(), storeDown) {
+		// A request that fails open reads its key before each wait, and a host stays down until the next request's probe.
+		readsAgain := in.FailOpen && in.probes.has(func(p *probe) bool { return p.touches(wait) })
+		if outlasts(r.storeLimit()+storeTimeout, storeSilent, storeFrozen) && !readsAgain || outlasts(r.storeLimit(), storeDown) {
 			r.report("waited too long for the store")
 		}
 		if outlasts(r.storeLimit()+storeTimeout, storeLostReplica, storeReadOnly) {
@@ -124,12 +126,14 @@ func (r *request) checkGivesUpNoEarlier() {
 		}
 	case "store_unavailable":
 		tooManyWaiting := r.peakLoad() > in.MaxConcurrent/4
+		// After a failure, a claim may be the request's own, so waiting for it counts as waiting for the store.
+		waitedForClaim := r.length() >= r.storeLimit() && !r.isAlone()
 		waitedInFull := in.timeWithoutStore(span{max(r.from, r.lastPause().to), r.to}) >= r.storeLimit()
 		switch {
 		case r.hadLongStoreOutage():
 		case !r.hadStoreFault():
 			r.report("blamed a healthy store")
-		case mayHaveLostClaim, in.FailOpen, tooManyWaiting, waitedInFull:
+		case mayHaveLostClaim, in.FailOpen, tooManyWaiting, waitedInFull, waitedForClaim:
 		default:
 			r.report("gave up on the store early")
 		}

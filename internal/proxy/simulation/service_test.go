@@ -21,9 +21,10 @@ import (
 )
 
 const (
-	mainHost    = "shop.example"
-	secondHost  = "outlet.example"
-	unknownHost = "unknown.example" // the gateway always answers 502
+	mainHost     = "shop.example"
+	secondHost   = "outlet.example"
+	upstreamHost = "127.0.0.1:3000"  // a pause probes it if no request has succeeded yet
+	unknownHost  = "unknown.example" // the gateway always answers 502
 )
 
 // A service is the pool of workers that run payments.
