@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"os"
-	"strings"
 	"testing"
 )
 
@@ -23,19 +22,6 @@ func TestChartSchema(t *testing.T) {
 	own := toJSONValue(t, newSchema(t)).(map[string]any)
 	delete(own, "$schema")
 	delete(own, "title")
-	for path := range renamedSettings { // the chart's own error names the successor
-		sections := []string{"properties.defaults", "properties.routes.items"}
-		if section, name, nested := strings.Cut(path, "."); nested {
-			sections, path = []string{"properties." + section}, name
-		}
-		for _, section := range sections {
-			at := own
-			for key := range strings.SplitSeq(section+".properties", ".") {
-				at = at[key].(map[string]any)
-			}
-			at[path] = map[string]any{"deprecated": true}
-		}
-	}
 	values["properties"].(map[string]any)["config"] = own
 
 	var text bytes.Buffer

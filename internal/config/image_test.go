@@ -27,7 +27,7 @@ func routesWith(t *testing.T, from Sources, variables ...string) []policy.Rule {
 	return cfg.Routes
 }
 
-// Until 0.6.0, the image's file listed its route.
+// A user who replaces the image's file with one that lists the same route keeps the keys.
 func TestImageFileKeepsItsKeySettings(t *testing.T) {
 	listed := Sources{Text: "routes: [{name: default, path: /, missing_header: pass-through}]"}
 	for _, variable := range []string{"TTL=1h", "IDENTITY_HEADER=X-Account", "VERSION=2"} {

@@ -32,7 +32,7 @@ func check(t *testing.T, s driver.Store, all []policy.Rule) []Mismatch {
 }
 
 // Each step is a configuration that starts. A suffix says that its start is "blocked", that it serves "unchecked"
-// because the store was down, or that it is run by version "0.6".
+// because the store was down, or that its entry is "unmarked", as in a store that predates the field Intact.
 func TestStarts(t *testing.T) {
 	for name, steps := range map[string][]string{
 		"identity added":            {"a", "a identity!blocked", "a identity!blocked", "a", "a identity v2"},
@@ -42,9 +42,9 @@ func TestStarts(t *testing.T) {
 		"renamed":                   {"a", "b identity!blocked"},
 		"crash after a mismatch":    {"a", "a, b /b", "a identity!unchecked", "a", "a identity"},
 		"rollback":                  {"all /", "all /, b identity v2", "all /"},
-		"upgrade with a mismatch":   {"a!0.6", "a identity!0.6", "a identity"},
-		"protected after upgrade":   {"a!0.6", "a", "a, b /b", "a identity, b /b!blocked"},
-		"shared prefix":             {"a!0.6", "other identity", "a, b /b", "other identity!unchecked", "other identity"},
+		"upgrade with a mismatch":   {"a!unmarked", "a identity!unmarked", "a identity"},
+		"protected after upgrade":   {"a!unmarked", "a", "a, b /b", "a identity, b /b!blocked"},
+		"shared prefix":             {"a!unmarked", "other identity", "a, b /b", "other identity!unchecked", "other identity"},
 		"deleted route":             {"all /, b identity", "all /", "all /", "renamed /", "all / tenant!blocked"},
 		"deleted versioned route":   {"all /, b identity v2", "all /"},
 		"narrowed route":            {"all /, b /b/ identity", "all /, b /b/c identity!blocked"},
@@ -55,7 +55,7 @@ func TestStarts(t *testing.T) {
 		"mistake after a rollback":  {"all / identity v2", "all /", "all / identity v2", "all / identity v2, b!blocked"},
 		"mistake in observe mode":   {"all / v2", "all / v2, b observe", "all / v2, b!blocked"},
 		"first route deleted":       {"b identity", "all /, b identity", "all /"},
-		"rollback to a mismatch":    {"all /!0.6", "all /, b identity", "all /, b", "all /, b identity"},
+		"rollback to a mismatch":    {"all /!unmarked", "all /, b identity", "all /, b", "all /, b identity"},
 		"webhook with derived keys": {"all / derived", "all / derived, b webhook!blocked"},
 		"same key IDs":              {"a jwks-a", "a jwks-a fingerprint", "a jwks-b"},
 	} {
@@ -70,7 +70,7 @@ func TestStarts(t *testing.T) {
 				if how != "blocked" {
 					serve(t, s, rules(description))
 				}
-				if how == "0.6" {
+				if how == "unmarked" {
 					_ = driver.Update(t.Context(), s, entryID, 0, func(e driver.Entry) ([]byte, error) {
 						return bytes.ReplaceAll(e.Data, []byte(`,"intact":true`), nil), nil
 					})

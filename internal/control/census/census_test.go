@@ -210,22 +210,6 @@ func TestSuccessorContinuesScan(t *testing.T) {
 	})
 }
 
-func TestResultOfPreviousVersionSurvivesUpgrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, since := &longScanStore{Store: newStore(t, 1).Store}, time.Now()
-		old := driver.Entry{State: driver.Claimed, Token: driver.NewToken(), Lease: scanInterval, TTL: retention, Data: []byte(`{"pay":{"keys":1,"age_ns":0}}`)}
-		if _, _, err := s.Swap(t.Context(), driver.PreviousCensusID, driver.Version{}, old); err != nil {
-			t.Fatal(err)
-		}
-		for range 2 {
-			time.Sleep(2 * time.Second)
-			inst := start(t, s)
-			synctest.Wait()
-			inst.wantOneKey(t, since)
-		}
-	})
-}
-
 func TestSuccessorCountsNoKeyTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, since := &longScanStore{Store: newStore(t, 1).Store}, time.Now()

@@ -223,24 +223,6 @@ func TestListingPrunesIndex(t *testing.T) {
 	}
 }
 
-func TestPreviousVersionSuspendsIndex(t *testing.T) {
-	f := newIndexFixture(t)
-	for _, listed := range []bool{true, false} { // while the old instance ran
-		f.list("", allPages)
-		census := newClaim()
-		census.Lease = time.Minute
-		mustSwap(t, f, driver.PreviousCensusID, driver.Version{}, census)
-		f.server.Do("srem", indexKey, prefix+string(f.claims[0])) // as if that instance had made the claim
-		if listed {
-			f.wantClaims(true)
-			f.wantClaims(true)
-			wantNoIndex(t, f.Store, "idemproxy 0.6")
-		}
-		f.server.Do("expire", prefix+string(driver.PreviousCensusID), 48*60) // twelve minutes later
-		f.wantRebuild()
-	}
-}
-
 func TestServiceRejectsTwoKeys(t *testing.T) {
 	for _, reply := range []string{"CROSSSLOT Keys in request don't hash to the same slot", "ERR keys must be on one node"} {
 		t.Run(reply, func(t *testing.T) {

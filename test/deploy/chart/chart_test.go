@@ -237,8 +237,6 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 		`config: {admin: {listen: "127.0.0.1:9090"}}`:                                      `config.admin.listen: probes and Services can't reach a loopback address`,
 		`config: {server: {listen: "localhost:8080"}}`:                                     `config.server.listen: probes and Services can't reach a loopback address`,
 		`config: {server: {drain_delay: "${DELAY:-5s}"}}`:                                  `terminationGracePeriodSeconds: required when`,
-		`config: {upstream: {connect_timeout: 5s}}`:                                        `use config.server.outage_timeout`,
-		`config: {defaults: {wait_timeout: 5s}}`:                                           `use in_flight_wait`,
 		`config: {server: {drain_delay: 5}}`:                                               `/config/server/drain_delay`,
 		`config: {store: {type: "${STORE}"}}`:                                              `config.store.type: can't be a variable`,
 		`extraEnv: [{name: IDEMPROXY_STORE_TYPE, value: memory}]`:                          `env: can't set IDEMPROXY_STORE_TYPE`,

@@ -6,7 +6,7 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Until 0.6.0, the image's file listed a route that overrode the variable. That route's keys must stay valid.
+// The image's file lists no route, which would override the variable. Its keys are the same as those of a listed route.
 func TestImageFileAppliesMissingHeaderVariable(t *testing.T) {
 	t.Parallel()
 	const file = "deploy/image/etc/idemproxy/idemproxy.yaml"

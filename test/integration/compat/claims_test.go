@@ -20,9 +20,7 @@ func TestClaimsAreRespected(t *testing.T) {
 		req = request("/wait")
 		running, gate = p.begin(t, p.writer, req)
 		waiting := p.reader.SendAsync(req)
-		harness.Eventually(t, "a waiting duplicate", func() bool { // the previous version has no reason label
-			return p.reader.Waiting(t, "duplicate")+p.reader.Metric(t, `idemproxy_waiting{route="waiting"}`) > 0
-		})
+		harness.Eventually(t, "a waiting duplicate", func() bool { return p.reader.Waiting(t, "duplicate") > 0 })
 		gate.Open()
 		waiting.Wait(t).WantReplayOf(t, running.Wait(t).WantFresh(t, 201))
 		p.up.WantExecutions(t, 2)
@@ -52,10 +50,7 @@ func TestAbandonedClaimsAreRespected(t *testing.T) {
 			t.Errorf("got keys %+v, want the claim", keys)
 		}
 		retry := p.reader.SendAsync(req)
-		harness.Eventually(t, "the retry to wait", func() bool {
-			all := p.reader.Metrics(t) // 0.6.0 has no reason label
-			return all[`idemproxy_waiting{route="payments"}`]+all[`idemproxy_waiting{reason="duplicate",route="payments"}`] > 0
-		})
+		harness.Eventually(t, "the retry to wait", func() bool { return p.reader.Waiting(t, "duplicate") > 0 })
 		gate.Open()
 		retry.Wait(t).WantReplayOf(t, p.writer.SendUntilFinal(t, req))
 		p.up.WantBodyExecutions(t, req.Body, 1)
@@ -142,10 +137,6 @@ func (p pair) wantSameDetails(t *testing.T, query string) {
 		}
 		details[i] = harness.DecodeControl[map[string]any](t, proxy.Call(t, "GET", "/api/keys/"+keys[0].Hash, ""), 200, "")
 		delete(details[i], "ttl_left_seconds")
-		if name, ok := details[i]["replica"]; ok { // the field's name in 0.6.0
-			details[i]["instance"] = name
-			delete(details[i], "replica")
-		}
 	}
 	if !reflect.DeepEqual(details[1], details[0]) {
 		t.Errorf("got key %v, want %v", details[1], details[0])

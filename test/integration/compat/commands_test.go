@@ -7,14 +7,14 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A package upgrade replaces the binary, but leaves the old instance running if its file has a renamed setting.
+// A package upgrade replaces the binary, but leaves the old instance running if the new one rejects its file.
 func TestNewCommandsControlOldInstance(t *testing.T) {
 	t.Parallel()
 	gate := harness.NewGate(t)
 	up := harness.NewUpstream(t, harness.Gated(gate, harness.Created))
 	old := harness.Start(t, harness.Config{
-		Binary: oldBinary(), Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: "connect_timeout: 15s",
-		Routes: "  - {name: payments, path: /pay, wait_timeout: 5s, scope_by_route: true}", Env: []string{"POD_NAME=pod-7"},
+		Binary: oldBinary(), Store: harness.MemoryStore(), UpstreamURL: up.URL,
+		Routes: "  - {name: payments, path: /pay, scope_by_route: true}", Env: []string{"POD_NAME=pod-7"},
 	})
 	run := func(want string, args ...string) {
 		t.Helper()

@@ -8,54 +8,28 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// TestIndexHidesNoKeysOfOldVersion starts 0.6.0, which doesn't update Redis's index of unfinished keys, after this
-// version has completed that index.
-func TestIndexHidesNoKeysOfOldVersion(t *testing.T) {
+// Both versions update Redis's index of unfinished keys, so a complete index hides no key of the other version.
+func TestIndexIsShared(t *testing.T) {
 	t.Parallel()
-	for name, overlap := range map[string]bool{"side by side": true, "rollback and second upgrade": false} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			srv := testenv.StartRedis(t)
-			up := harness.NewUpstream(t, serve)
-			cfg := harness.Config{Store: harness.RedisStoreAt(srv.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: sharedRoutes}
-			p := pair{up: up, reader: start(t, newBinary(), cfg)}
-			p.lose(t, p.reader, payment())
-			wantListed(t, cfg, 1)
-			index := awaitKey(t, srv, "*.unfinished")
-			wantComplete(t, srv, index)
-			if !overlap {
-				p.reader.Stop()
-			}
-
-			p.writer = start(t, oldBinary(), cfg)
-			p.lose(t, p.writer, payment())
-			census := awaitKey(t, srv, "*.census") // 0.6.0 writes it in the background as it starts
-			if overlap {
-				wantListed(t, cfg, 2)
-			}
-			p.lose(t, p.writer, payment()) // an index that the last listing had rebuilt would lack this key
-			if !overlap {
-				p.writer.Stop()
-				srv.Do("EXPIRE", census, 3600) // ages the entry, as if 0.6.0 had stopped hours ago
-				wantComplete(t, srv, index)
-				p.reader = start(t, newBinary(), cfg)
-			}
-			wantListed(t, cfg, 3)
-			p.reader.AwaitMetrics(t, map[string]float64{`unresolved_keys{route="payments"}`: 3})
-			if !overlap {
-				wantComplete(t, srv, index)
-			}
-			up.WantExecutions(t, 3)
-		})
+	srv := testenv.StartRedis(t)
+	up := harness.NewUpstream(t, serve)
+	cfg := harness.Config{Store: harness.RedisStoreAt(srv.Addr(), harness.StoreTimeout), UpstreamURL: up.URL, Routes: sharedRoutes}
+	p := pair{up: up}
+	for i, binary := range []string{newBinary(), oldBinary(), newBinary()} {
+		p.lose(t, start(t, binary, cfg), payment())
+		wantListed(t, oldBinary(), cfg, i+1)
+		wantListed(t, newBinary(), cfg, i+1)
+		wantComplete(t, srv, awaitKey(t, srv, "*.unfinished"))
 	}
+	up.WantExecutions(t, 3)
 }
 
-// wantListed checks the number of unknown payments that this version's `keys list` prints.
-func wantListed(t *testing.T, cfg harness.Config, want int) {
+// wantListed checks the number of unknown payments that `keys list` prints.
+func wantListed(t *testing.T, binary string, cfg harness.Config, want int) {
 	t.Helper()
-	exit, stdout, stderr := harness.Run(t, "keys", "list", "--state", "unknown", "-c", writeConfig(t, cfg))
-	if got := strings.Count(stdout, "payments"); exit != 0 || got != want {
-		t.Fatalf("got exit code %d and %d unknown outcomes, want %d:\n%s%s", exit, got, want, stdout, stderr)
+	out, err := command(binary, "keys", "list", "--state", "unknown", "-c", writeConfig(t, cfg)).Output()
+	if got := strings.Count(string(out), "payments"); err != nil || got != want {
+		t.Fatalf("%s: got error %v and %d unknown outcomes, want %d:\n%s", binary, err, got, want, out)
 	}
 }
 

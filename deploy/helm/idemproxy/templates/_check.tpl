@@ -1,13 +1,5 @@
 {{/* Validates the values, and rejects any that would let an operation execute twice. */}}
 {{- define "idemproxy.check" -}}
-{{- if (.Values.config.upstream).connect_timeout -}}
-{{- fail "config.upstream.connect_timeout: this setting was removed; use config.server.outage_timeout, which has the same meaning" -}}
-{{- end -}}
-{{- range append (.Values.config.routes | default list) (.Values.config.defaults | default dict) -}}
-{{- if .wait_timeout -}}
-{{- fail "wait_timeout: this setting was removed; use in_flight_wait, which has the same meaning" -}}
-{{- end -}}
-{{- end -}}
 {{- include "idemproxy.checkListeners" . -}}
 {{- include "idemproxy.checkKnown" . -}}
 {{- include "idemproxy.checkContainer" . -}}
