@@ -114,6 +114,7 @@ requirements() {
 			/usr/lib/python3/dist-packages/uvicorn python3-uvicorn
 			/usr/share/nodejs/express node-express
 			curl curl
+			ip iproute2
 			nginx nginx-light
 			node nodejs
 		END

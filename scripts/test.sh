@@ -73,8 +73,11 @@ go_test() {
 		go -C $module test -json $flags -count=1 -vet=off -shuffle=on -timeout 30m "${@:2}" ${arguments+"${arguments[@]}"}
 }
 
-npm_install() { # npm_install GROUP DIRECTORY PACKAGE...
-	scripts/services.sh "$1" npm install --silent --no-save --ignore-scripts --cache .cache/npm --prefix "$2" "${@:3}" || [ "${CI:-}" != true ]
+# npm_install GROUP DIRECTORY NAME@VERSION... ignores whatever was published after a fixed date, which also pins the
+# packages' own dependencies. Move the date to use a newer version. Each package must run on Debian 12's Node 18.
+npm_install() {
+	scripts/services.sh "$1" npm install --loglevel error --before 2027-01-01 --no-audit --no-fund --no-save --ignore-scripts \
+		--cache .cache/npm --prefix "$2" "${@:3}" || [ "${CI:-}" != true ]
 }
 
 # End-to-end tests mostly wait for leases and timeouts, so several packages run concurrently even on two cores. The
@@ -125,7 +128,7 @@ run_clients() {
 	! has -all || prefer_race
 	build
 	has -all || { go_test stores "$@"; return; }
-	npm_install clients .cache/clients axios axios-retry got stripe
+	npm_install clients .cache/clients axios@1.23.0 axios-retry@4.5.0 got@13.0.0 stripe@22.6.2
 	go_test clients "$@"
 }
 
@@ -193,8 +196,8 @@ use_servers() {
 
 case ${SERVERS:-} in
 '') ;;
-oldest) use_servers postgresql=13 ;;
-newest) use_servers postgresql redis-server ;;
+oldest) use_servers postgresql=13.23 ;;
+newest) use_servers postgresql redis-server ;; # the only packages without a version
 *) die 'SERVERS must be oldest or newest' ;;
 esac
 ! has -race || use_race

@@ -20,7 +20,7 @@ programs=$PWD/.cache/kubernetes-$kube-helm-$helm
 if [ ! -x "$programs/bin/kubelet" ]; then
 	command -v micromamba >/dev/null || cannot 'micromamba is required to install Kubernetes from conda-forge'
 	micromamba create --quiet --yes --prefix "$programs" --override-channels --channel conda-forge \
-		"kubernetes-server=$kube" "kubernetes-client=$kube" "kubernetes-helm=$helm" etcd coredns
+		"kubernetes-server=$kube" "kubernetes-client=$kube" "kubernetes-helm=$helm" etcd=3.4.16 coredns=1.8.4
 fi
 
 work=$(mktemp -d /tmp/idemproxy-kube.XXXXXX)
