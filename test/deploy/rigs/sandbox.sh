@@ -27,6 +27,10 @@ mount -t tmpfs tmpfs /run
 for dir in etc opt var; do
 	layer=$SANDBOX/.layers/$dir
 	mkdir -p "$layer"/{upper,work}
+	# An overlay doesn't show the files that are mounted in its lower directory, such as a container's /etc/hosts.
+	findmnt --list --noheadings --output TARGET | sed -n "s|^/$dir/||p" | while read -r file; do
+		[ ! -f "/$dir/$file" ] || (cd "/$dir" && cp -p --parents "$file" "$layer/upper")
+	done
 	mount -t overlay overlay -o "lowerdir=/$dir,upperdir=$layer/upper,workdir=$layer/work" "/$dir"
 done
 
