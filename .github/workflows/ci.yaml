@@ -29,8 +29,8 @@ jobs:
           persist-credentials: false
       - id: list
         env:
-          # Only pull requests and pushes to main skip the full tier. A release is the push of a tag.
-          TIER: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag') && 'full' || 'merge' }}
+          # A release is the push of a tag.
+          TIER: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 'full' || github.ref_type == 'tag' && 'tag' || 'merge' }}
         run: echo "jobs=$(bash .ci/run --list "$TIER")" >>"$GITHUB_OUTPUT"
 
   ci:
