@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/netip"
 	"strings"
+	"unicode/utf8"
 
 	"idemproxy/internal/dedup/rejection"
 )
@@ -21,7 +22,7 @@ func checkTarget(r *http.Request) *rejection.Rejection {
 	t := Target(r)
 	path, _, _ := strings.Cut(t, "?")
 	invalid := func(c rune) bool { return c <= ' ' || c == '#' || c == 0x7F }
-	ambiguous := strings.ContainsFunc(t, invalid) || strings.Contains(path, `\`) || strings.Contains(r.URL.Path, "\x00")
+	ambiguous := strings.ContainsFunc(t, invalid) || strings.Contains(path, `\`) || strings.Contains(r.URL.Path, "\x00") || endsWithNoBreakSpace(t)
 	originForm := strings.HasPrefix(t, "/") && !ambiguous
 	asteriskForm := t == "*" && r.Method == http.MethodOptions
 	switch {
@@ -31,6 +32,16 @@ func checkTarget(r *http.Request) *rejection.Rejection {
 		return rejection.New(rejection.BadRequest, "The Host header must be a host name or an IP address, with an optional port. The request was not forwarded.")
 	}
 	return nil
+}
+
+// endsWithNoBreakSpace reports whether target ends with an unencoded byte 0xA0 that can't belong to a multibyte
+// character. Express on Node.js 18 trims that byte as white space.
+func endsWithNoBreakSpace(target string) bool {
+	end := len(target)
+	for end > 0 && target[end-1] == 0xA0 {
+		end--
+	}
+	return 0 < end && end < len(target) && target[end-1] < utf8.RuneSelf
 }
 
 func validHost(host string) bool {

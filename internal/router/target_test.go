@@ -44,6 +44,7 @@ func TestCheckTarget(t *testing.T) {
 	for line, hosts := range map[string][]string{
 		"POST /a|b\"^[]?c=\\&d=%00": {"", "x", "x:80", "x:", "a_b.example", "[::1]", "[::1]:80"},
 		"POST http://x/a":           {"y"},
+		"POST /voilà":               {"x"}, // ends with the byte 0xA0
 		"OPTIONS *":                 {"x"},
 	} {
 		for _, host := range hosts {
@@ -55,6 +56,7 @@ func TestCheckTarget(t *testing.T) {
 	for line, hosts := range map[string][]string{
 		"POST /a":   {"x:80:90", "x::80", "x:y", "x,y", "[::1", "::1", "[x]", "x@y", "x%41"},
 		"POST /a#b": {"x"}, "POST /a?b#c": {"x"}, `POST /a\b`: {"x"}, "POST /a%00": {"x"}, "POST *": {"x"}, "POST x:a": {"x"}, "CONNECT x:80": {"x:80"},
+		"POST /a\xa0": {"x"}, "POST /a?b=c\xa0\xa0": {"x"},
 	} {
 		for _, host := range hosts {
 			if checkTarget(parseRequest(t, line, "Host: "+host)) == nil {
