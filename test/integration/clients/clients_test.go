@@ -92,9 +92,10 @@ type clientFixture struct {
 	command string
 }
 
-func newClientFixture(t *testing.T, command, limits string) *clientFixture {
+func newClientFixture(t *testing.T, command string, cfg harness.Config) *clientFixture {
 	up := harness.NewUpstream(t, respondOK)
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Limits: limits, Routes: "  - {name: all, path: /, max_request_body: 4MiB}"})
+	cfg.Store, cfg.UpstreamURL, cfg.Routes = harness.MemoryStore(), up.URL, "  - {name: all, path: /, max_request_body: 4MiB}"
+	p := harness.Start(t, cfg)
 	return &clientFixture{p, up, testenv.StartShim(t, p.Addr), command}
 }
 
@@ -137,7 +138,7 @@ func TestClients(t *testing.T) {
 // checkBasics sends a form, retries it, reuses its key for a different form, and sends a large form
 // twice. It saves the first request for TestRecordedClients.
 func checkBasics(t *testing.T, name, command string) {
-	c := newClientFixture(t, command, "")
+	c := newClientFixture(t, command, harness.Config{})
 	first := make(chan []byte, 1)
 	c.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if r.Seq == 1 {
@@ -166,7 +167,7 @@ func checkBasics(t *testing.T, name, command string) {
 // onTimeout reports how the client handles its own timeout while the upstream is still working. If the
 // client retries, the retry must wait and get the response.
 func onTimeout(t *testing.T, command string) string {
-	c := newClientFixture(t, "TIMEOUT_SECONDS=3 "+command, "")
+	c := newClientFixture(t, "TIMEOUT_SECONDS=3 "+command, harness.Config{})
 	g := harness.NewGate(t)
 	c.up.SetHandler(harness.Gated(g, respondOK))
 	results := c.send(t, "a-key", "tea")
@@ -190,7 +191,8 @@ func onTimeout(t *testing.T, command string) string {
 
 // onInProgress reports how the client handles a 409 for a key whose first client is still connected.
 func onInProgress(t *testing.T, command string) string {
-	c, g := newClientFixture(t, command, ""), harness.NewGate(t)
+	// By default, the second client would wait if it took more than five seconds to start.
+	c, g := newClientFixture(t, command, harness.Config{Defaults: "in_flight: reject"}), harness.NewGate(t)
 	c.up.SetHandler(harness.Gated(g, respondOK))
 	first := c.send(t, "a-key", "tea")
 	g.AwaitArrival(t)
@@ -205,7 +207,7 @@ func onInProgress(t *testing.T, command string) string {
 
 // onOverloaded reports how the client handles a 503 from a proxy at its concurrency limit.
 func onOverloaded(t *testing.T, command string) string {
-	c, g := newClientFixture(t, command, "max_concurrent: 1"), harness.NewGate(t)
+	c, g := newClientFixture(t, command, harness.Config{Limits: "max_concurrent: 1"}), harness.NewGate(t)
 	c.up.SetHandler(harness.Gated(g, respondOK))
 	first := c.SendAsync(harness.Request{Key: harness.NewKey()})
 	g.AwaitArrival(t)
@@ -219,7 +221,7 @@ func onOverloaded(t *testing.T, command string) string {
 // onConnectionCut reports how the client reacts when a keep-alive connection is cut after the
 // upstream has executed the second request on it.
 func onConnectionCut(t *testing.T, command string) string {
-	c := newClientFixture(t, command, "")
+	c := newClientFixture(t, command, harness.Config{})
 	c.up.SetHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		if r.Seq == 2 {
 			c.shim.Pause()
