@@ -55,7 +55,7 @@ func (d *delivery) checkClaimed() {
 		r.report("forwarded without a claim")
 	case !hasJustFailed && !r.hadLongStoreOutage() && !hasOtherFailures:
 		r.report("failed open without trying the store")
-	case r.isAloneOnInstance() && slices.ContainsFunc(r.calls(), func(c *storeCall) bool { return c.action != release && c.found == driver.Claimed }):
+	case r.isAloneOnInstance() && slices.ContainsFunc(r.calls(), func(c *storeCall) bool { return c.action != release && c.found == driver.Claimed && c.to <= d.from }):
 		r.report("failed open after it had found its key in progress")
 	case isCompleted && readsWork:
 		r.report("failed open although the record was readable")

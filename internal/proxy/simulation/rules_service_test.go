@@ -107,8 +107,11 @@ func (in *instance) knownDown(host string, now time.Duration) (since time.Durati
 		}
 	}
 	for _, p := range in.probes.all() {
-		// The first probe of a pause only finds out what to expect after the restart.
-		forPause := in.pauses.has(func(pause pause) bool { return pause.touches(p.span) })
+		// The first probe of a pause only finds out what to expect after the restart. It may be slow to connect.
+		forPause := in.pauses.has(func(pause pause) bool {
+			connecting := span{pause.from, pause.from + 5*sec + slack}
+			return pause.touches(p.span) || connecting.covers(p.span) && in.faultsIn(span{pause.from, pause.from + slack}, packetsDropped, backendSilent, dnsSlow) != nil
+		})
 		if p.host == host && p.status >= http.StatusInternalServerError && !forPause {
 			consider(p.to, failedProbe, host)
 		}
