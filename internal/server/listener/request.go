@@ -173,8 +173,10 @@ func (q *Request) End() {
 		}
 		q.conn.keep(kept)
 	}
-	q.Detach()
+	// Close may wait for a busy lock, and net/http has yet to send the end of the response. Detach comes last, because
+	// the connection then counts as idle, and may be closed to free memory.
 	q.Close()
+	q.Detach()
 	if q.expiry != nil {
 		q.expiry.Stop()
 		q.server.rejecting.Add(-1)
