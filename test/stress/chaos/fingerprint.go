@@ -27,7 +27,7 @@ func (h *history) checkFingerprint() (found [anomalyCount]bool) {
 	}
 	found[changed] = slices.ContainsFunc(h.attempts, func(a attempt) bool {
 		if !a.delivered() {
-			return a.status != 0 && a.code != "store_unavailable" && a.step() == stepUnexpected
+			return a.status != 0 && !h.unavailable(a) && a.step() == stepUnexpected
 		}
 		return !slices.ContainsFunc(h.executions, func(e execution) bool { return e.digest == a.digest }) ||
 			slices.ContainsFunc(h.attempts, func(b attempt) bool { return b.digest == a.digest && b.header != a.header })

@@ -105,6 +105,17 @@ func (h *history) changed() bool {
 	})
 }
 
+// unavailable reports whether an attempt got an expected 503 that any key can get: the store was down, or the
+// request was still queued when its instance shut down. The workload reaches no other limit.
+func (h *history) unavailable(a attempt) bool {
+	if a.code != "overloaded" {
+		return a.code == "store_unavailable"
+	}
+	return a.shouldRetry && slices.ContainsFunc(h.events, func(e event) bool {
+		return e.effect == stopsInstance && e.instance == a.instance && e.from <= a.end && a.begin <= e.to
+	})
+}
+
 // mayBeUnknown reports whether the key may legitimately have an unknown outcome. That is the case
 // if an attempt had an unknown outcome or got no response, or if an instance that may have held the
 // claim has exited.

@@ -77,7 +77,7 @@ func (h *history) operations() (all []porcupine.Operation) {
 		case a.status == 0, executed && (a.unknown() || a.delivered() && !a.replay):
 		case executed:
 			add(stepUnexpected, a.begin, a.end)
-		case a.code == "store_unavailable": // this response reveals nothing about the key's state
+		case h.unavailable(a): // this response reveals nothing about the key's state
 		case a.code == "response_not_stored" && h.mayBeReopened():
 			add(stepRejected, a.begin, a.end)
 		default:

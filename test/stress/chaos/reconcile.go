@@ -64,7 +64,7 @@ func (h *history) showsRecord(a attempt) bool {
 // execution of its own operation.
 func (h *history) justified(a attempt) bool {
 	if !a.delivered() {
-		return a.status == 0 || a.code == "store_unavailable" || a.step() != stepUnexpected
+		return a.status == 0 || h.unavailable(a) || a.step() != stepUnexpected
 	}
 	want := a.digest
 	if a.reconciled {

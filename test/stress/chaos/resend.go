@@ -98,7 +98,7 @@ func (h *history) agreesWithDatabase(a attempt) bool {
 	case a.committed():
 		return len(h.payments) == 1 && h.payments[0].digest() == a.digest
 	default:
-		return a.status == 0 || a.redirected() || a.notProcessed() || a.code == "store_unavailable" || a.step() != stepUnexpected
+		return a.status == 0 || a.redirected() || a.notProcessed() || h.unavailable(a) || a.step() != stepUnexpected
 	}
 }
 
