@@ -220,7 +220,10 @@ func (r *request) checkWaitsWithoutClaim() {
 // request does not spin.
 func (r *request) checkStoreCalls() {
 	calls := slices.DeleteFunc(r.calls(), func(c *storeCall) bool { return c.action != read && c.action != claim && c.action != record })
-	if r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil && len(calls) > 2 && !r.mayHaveHitCapacity() {
+	// The retries after a restart of the proxy can fill the service, whose 503 makes new keys wait for a probe.
+	metFullService := func(d *delivery) bool { return d.busyWith != nil && d.touches(r.extendBack(probeLag)) }
+	isUndisturbed := r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil
+	if len(calls) > 2 && isUndisturbed && !r.mayHaveHitCapacity() && !r.in.deliveries.has(metFullService) {
 		r.report("made more than two store calls")
 	}
 	burst := 20 * len(r.op.requests.all())
