@@ -67,7 +67,6 @@ func TestAnomalies(t *testing.T) {
 		unknown     = attempt{status: 409, code: "outcome_unknown"}
 		notStored   = attempt{status: 409, code: "response_not_stored"}
 		unavailable = attempt{status: 503, code: "store_unavailable"}
-		overloaded  = attempt{status: 503, code: "overloaded", shouldRetry: true}
 		timeout     = attempt{status: 504, code: "upstream_timeout"}
 	)
 	for name, c := range map[string]struct {
@@ -81,9 +80,6 @@ func TestAnomalies(t *testing.T) {
 		"timeout":                         {[]attempt{timeout, unknown}, []int{0}, nil, nil},
 		"executed after a timeout":        {[]attempt{timeout, fresh}, []int{0, 1}, nil, []anomaly{executedTwice, contradictory}},
 		"executed despite a 503":          {[]attempt{unavailable, replay}, []int{0}, nil, []anomaly{changed, contradictory}},
-		"queued during a shutdown":        {[]attempt{overloaded, fresh}, []int{1}, []effect{stopsInstance}, nil},
-		"overloaded without a shutdown":   {[]attempt{overloaded, fresh}, []int{1}, []effect{cutsOffAll}, []anomaly{changed, contradictory}},
-		"executed despite a shutdown":     {[]attempt{overloaded, replay}, []int{0}, []effect{stopsInstance}, []anomaly{changed, contradictory}},
 		"response without execution":      {[]attempt{replay}, nil, nil, []anomaly{changed, contradictory}},
 		"in progress forever":             {[]attempt{timeout, running}, []int{0}, nil, []anomaly{stuck}},
 		"claim not rolled back":           {[]attempt{unavailable, unknown}, nil, nil, []anomaly{rejectedWithoutCause}},
@@ -108,6 +104,22 @@ func TestAnomalies(t *testing.T) {
 		}
 		if got := h.anomalies(); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestOnlyDrainingInstancesMayBeOverloaded(t *testing.T) {
+	for name, want := range map[string][]anomaly{"instance drained": nil, "instance killed": {changed, contradictory}} {
+		h := history{
+			attempts: []attempt{
+				{end: 10, status: 503, code: "overloaded", shouldRetry: true},
+				{number: 1, begin: 20, end: 30, status: 201},
+			},
+			executions: []execution{{attempt: 1, at: 25}},
+			events:     []event{{fault: fault{name: name, effect: stopsInstance}, from: 5, to: 15}},
+		}
+		if got := h.anomalies(); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", name, got, want)
 		}
 	}
 }

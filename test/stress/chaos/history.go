@@ -112,7 +112,7 @@ func (h *history) unavailable(a attempt) bool {
 		return a.code == "store_unavailable"
 	}
 	return a.shouldRetry && slices.ContainsFunc(h.events, func(e event) bool {
-		return e.effect == stopsInstance && e.instance == a.instance && e.from <= a.end && a.begin <= e.to
+		return e.name == "instance drained" && e.instance == a.instance && e.from <= a.end && a.begin <= e.to
 	})
 }
 
