@@ -185,9 +185,10 @@ func (d *delivery) skipsBacklog() bool {
 }
 
 // isUnrecognizedRetry reports whether r may be a retry that looks like a new key, because the earlier attempts
-// went to other instances, or ended too long ago.
+// went to other instances, exceeded a limit, or ended too long ago.
 func (r *request) isUnrecognizedRetry() bool {
 	wasRefused := r.in.Retries > 0 && r.in.instances.has(func(in *instance) bool { return in.signal.kind != "" })
 	isPrompt := r.in.Instances == 1 && r.in.Backoff < outageTimeout && r.op.deliveries.all()[0].request == r
-	return wasRefused || r.op.requests.all()[0] != r && !isPrompt
+	exceededLimit := r.op.requests.has(func(other *request) bool { return other.to <= r.from && other.result == "overloaded" })
+	return wasRefused || exceededLimit || r.op.requests.all()[0] != r && !isPrompt
 }
