@@ -131,6 +131,7 @@ func (r *request) checkGivesUpNoEarlier() {
 		waitedInFull := in.timeWithoutStore(span{max(r.from, r.lastPause().to), r.to}) >= r.storeLimit()
 		switch {
 		case r.hadLongStoreOutage():
+		case tooManyWaiting && in.timeWithoutStore(r.extendBack(sec)) > 0: // the store is probed once a second
 		case !r.hadStoreFault():
 			r.report("blamed a healthy store")
 		case mayHaveLostClaim, in.FailOpen, tooManyWaiting, waitedInFull, waitedForClaim:
