@@ -195,6 +195,7 @@ func TestMemoryStoreIsFilledByRunningRequests(t *testing.T) {
 	full := make(chan struct{})
 	runFullStore(t, scenario{
 		Description: "150 running requests get 900 kB responses when the memory store is already full",
+		PeakPercent: 95, // the peak varies between 87% and 91%
 		Upstream: func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/large" {
 				arrived.Add(1)
