@@ -120,7 +120,7 @@ func (r *request) checkGivesUpNoEarlier() {
 		switch {
 		case !r.hadServiceFault() && !r.mayHaveHitLimit():
 			r.report("blamed a healthy service")
-		case r.mayHaveHitLimit(), mayHaveLostClaim:
+		case r.mayHaveHitLimit(), mayHaveLostClaim, r.gaveUpBeforePause():
 		case r.to-max(r.from, r.lastPause().to) < outageTimeout:
 			r.report("gave up on the service early")
 		}
@@ -139,6 +139,13 @@ func (r *request) checkGivesUpNoEarlier() {
 			r.report("gave up on the store early")
 		}
 	}
+}
+
+// gaveUpBeforePause reports whether r had waited in full, and was only releasing its claim when the last pause was granted.
+func (r *request) gaveUpBeforePause() bool {
+	return slices.ContainsFunc(r.calls(), func(c *storeCall) bool {
+		return c.action == release && c.from-r.from >= outageTimeout && c.from <= r.lastPause().from && c.to == r.to
+	})
 }
 
 // checkDuplicate requires that only a simultaneous duplicate gets 409, which most clients treat as final. A retry
