@@ -141,7 +141,8 @@ func (r *request) checkGivesUpNoEarlier() {
 	}
 }
 
-// gaveUpBeforePause reports whether r had waited in full, and was only releasing its claim when the last pause was granted.
+// gaveUpBeforePause reports whether r had used up outage_timeout before the last pause was granted, and ended later
+// only because the store was slow to release its claim.
 func (r *request) gaveUpBeforePause() bool {
 	return slices.ContainsFunc(r.calls(), func(c *storeCall) bool {
 		return c.action == release && c.from-r.from >= outageTimeout && c.from <= r.lastPause().from && c.to == r.to
@@ -228,7 +229,7 @@ func (r *request) checkWaitsWithoutClaim() {
 // request does not spin.
 func (r *request) checkStoreCalls() {
 	calls := slices.DeleteFunc(r.calls(), func(c *storeCall) bool { return c.action != read && c.action != claim && c.action != record })
-	// The retries after a restart of the proxy can fill the service, whose 503 makes new keys wait for a probe.
+	// A burst of retries can overload the service. Its 503 starts a probe, and keys that wait for the probe make extra reads.
 	metFullService := func(d *delivery) bool { return d.busyWith != nil && d.touches(r.extendBack(probeLag)) }
 	isUndisturbed := r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil
 	if len(calls) > 2 && isUndisturbed && !r.mayHaveHitCapacity() && !r.in.deliveries.has(metFullService) {

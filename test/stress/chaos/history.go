@@ -106,7 +106,7 @@ func (h *history) changed() bool {
 }
 
 // unavailable reports whether an attempt got an expected 503 that any key can get: the store was down, or the
-// request was still queued when its instance shut down. The workload reaches no other limit.
+// request was still queued when its instance shut down. Nothing else in these tests should cause "overloaded".
 func (h *history) unavailable(a attempt) bool {
 	if a.code != "overloaded" {
 		return a.code == "store_unavailable"
