@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"idemproxy/test/support/testenv"
 )
 
 // UpstreamRequest is a request as the upstream received it.
@@ -86,7 +88,7 @@ func NewUpstream(t *testing.T, response Handler) *Upstream {
 // pass a port from [testenv.FreePort]. Otherwise, another test might start listening on the same port.
 func NewUpstreamOnPort(t *testing.T, port int, response Handler) *Upstream {
 	t.Helper()
-	l, err := net.Listen("tcp", LocalAddr(port))
+	l, err := testenv.Listen(LocalAddr(port))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,7 +2,6 @@ package outage
 
 import (
 	"fmt"
-	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
 )
 
 // A grpcService is a gRPC server that accepts only HTTP/2 over TLS, and its proxy.
@@ -35,7 +35,7 @@ func startGRPC(t *testing.T) *grpcService {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &grpcService{creds: creds, addr: harness.LocalAddr(0), stuck: harness.NewGate(t)}
+	s := &grpcService{creds: creds, addr: testenv.FreeAddr(), stuck: harness.NewGate(t)}
 	s.serve(t)
 	s.Proxy = harness.Start(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: "https://" + s.addr, Routes: `  - {name: payments, path: /shop.Till/}`,
@@ -52,11 +52,10 @@ func startGRPC(t *testing.T) *grpcService {
 
 func (s *grpcService) serve(t *testing.T) {
 	t.Helper()
-	l, err := net.Listen("tcp", s.addr)
+	l, err := testenv.Listen(s.addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.addr = l.Addr().String()
 	s.server = grpc.NewServer(grpc.Creds(s.creds), grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 		s.executions.Add(1)
 		if method, _ := grpc.MethodFromServerStream(stream); method == "/shop.Till/Hang" {

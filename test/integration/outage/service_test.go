@@ -1,7 +1,6 @@
 package outage
 
 import (
-	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -34,13 +33,10 @@ func created(string) int { return http.StatusCreated }
 
 func (s *service) start(t *testing.T) {
 	t.Helper()
-	// A process that a parallel test has just forked holds a copy of the port's previous listener until it calls exec.
-	var l net.Listener
-	testenv.Eventually(t, "the service's port to be free", func() bool {
-		var err error
-		l, err = net.Listen("tcp", s.addr)
-		return err == nil
-	})
+	l, err := testenv.Listen(s.addr)
+	if err != nil {
+		t.Fatal(err)
+	}
 	s.server = &http.Server{Handler: s}
 	go s.server.Serve(l)
 }

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// A port must be usable as soon as FreePort returns, even while other goroutines start processes.
-func TestFreePortWhileProcessesStart(t *testing.T) {
+// startProcesses starts short processes until the test ends. Each holds the test's sockets until it calls exec.
+func startProcesses(t *testing.T) {
+	t.Helper()
 	var starters sync.WaitGroup
 	t.Cleanup(starters.Wait)
 	for range 4 {
@@ -21,6 +22,11 @@ func TestFreePortWhileProcessesStart(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A port must be usable as soon as FreePort returns, even while other goroutines start processes.
+func TestFreePortWhileProcessesStart(t *testing.T) {
+	startProcesses(t)
 	for range maxReservations {
 		l, err := net.Listen("tcp", FreeAddr())
 		if err != nil {

@@ -31,14 +31,14 @@ type Shim struct {
 	replyDelay                  atomic.Int64 // a time.Duration
 	holdLarge                   atomic.Bool
 
-	mu       sync.Mutex
-	resumed  *sync.Cond
-	target   string
-	listener net.Listener
-	conns    map[net.Conn]bool // open connections; false if silenced
-	paused   bool
-	loss     *loss
-	sent     []byte
+	mu      sync.Mutex
+	resumed *sync.Cond
+	target  string
+	stop    func()            // closes the listener and waits for its accept loop
+	conns   map[net.Conn]bool // open connections; false if silenced
+	paused  bool
+	loss    *loss
+	sent    []byte
 }
 
 // A loss specifies which replies a Shim should drop.
@@ -52,7 +52,7 @@ type loss struct {
 // NewShim returns a shim that relays connections to target, which has the form host:port. Call Listen
 // to start it. The shim uses a port from [FreePort], so other tests can't take the port after Refuse.
 func NewShim(target string) *Shim {
-	s := &Shim{addr: FreeAddr(), target: target, conns: map[net.Conn]bool{}}
+	s := &Shim{addr: FreeAddr(), target: target, stop: func() {}, conns: map[net.Conn]bool{}}
 	s.resumed = sync.NewCond(&s.mu)
 	return s
 }
@@ -68,12 +68,18 @@ func StartShim(t testing.TB, target string) *Shim {
 
 // Listen starts accepting connections. It also undoes Refuse.
 func (s *Shim) Listen() error {
-	l, err := net.Listen("tcp", s.Addr())
+	l, err := Listen(s.Addr())
 	if err != nil {
 		return err
 	}
-	s.locked(func() { s.listener = l })
+	done := make(chan struct{})
+	stop := func() {
+		_ = l.Close()
+		<-done
+	}
+	s.locked(func() { s.stop = stop })
 	go func() {
+		defer close(done)
 		for {
 			client, err := l.Accept()
 			if err != nil {
@@ -94,12 +100,11 @@ func (s *Shim) Addr() string { return s.addr }
 func (s *Shim) Redirect(target string) { s.locked(func() { s.target = target }) }
 
 // Refuse makes new connections fail with "connection refused". Open connections are unaffected.
+// Refuse waits for a connection that is being accepted, so a Cut that follows leaves no connection open.
 func (s *Shim) Refuse() {
-	s.locked(func() {
-		if s.listener != nil {
-			_ = s.listener.Close()
-		}
-	})
+	var stop func()
+	s.locked(func() { stop = s.stop })
+	stop()
 }
 
 // Cut closes all open connections. Data that was waiting to be relayed is lost.
