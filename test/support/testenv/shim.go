@@ -100,7 +100,7 @@ func (s *Shim) Addr() string { return s.addr }
 func (s *Shim) Redirect(target string) { s.locked(func() { s.target = target }) }
 
 // Refuse makes new connections fail with "connection refused". Open connections are unaffected.
-// Refuse waits for a connection that is being accepted, so a Cut that follows leaves no connection open.
+// Refuse returns after the accept loop has ended, so a Cut that follows leaves no connection open.
 func (s *Shim) Refuse() {
 	var stop func()
 	s.locked(func() { stop = s.stop })

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"runtime"
 	"syscall"
 	"testing"
@@ -25,10 +26,10 @@ func TestShimCutsConnectionsThatAreBeingAccepted(t *testing.T) {
 		shim.Cut()
 		must(t, conn.SetDeadline(time.Now().Add(Timeout)))
 		_, _ = conn.Write([]byte("GET / HTTP/1.0\r\n\r\n"))
-		n, _ := conn.Read(make([]byte, 1))
+		_, err = conn.Read(make([]byte, 1))
 		conn.Close()
-		if n > 0 {
-			t.Fatalf("round %d: the server answered after Refuse and Cut", round)
+		if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatalf("round %d: the connection is open after Refuse and Cut", round)
 		}
 	}
 }

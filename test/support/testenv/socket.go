@@ -42,6 +42,7 @@ func Listen(addr string) (net.Listener, error) {
 type shutdownListener struct{ *net.TCPListener }
 
 // Close first calls shutdown(2), which on Linux stops a listening socket in every process that holds it.
+// A blocked Accept may therefore return EINVAL instead of net.ErrClosed.
 func (l shutdownListener) Close() error {
 	if raw, err := l.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
