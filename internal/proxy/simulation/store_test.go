@@ -90,7 +90,7 @@ func (s storeClient) fate(a action) (arrival, duration time.Duration, err error)
 	untilEnd := f.to - s.in.now() + oneWay
 	switch {
 	case f.kind == storeDown, f.kind == storeReadOnly && a != read, f.kind == storeFlaky && s.in.random(3) == 0:
-		return forever, 2 * oneWay, driver.NotApplied(errInjected)
+		return forever, 2*oneWay + f.amount, driver.NotApplied(errInjected)
 	case f.kind == storeSilent:
 		return forever, forever, nil
 	case f.kind == storeLostReplica && a == claim:
@@ -99,7 +99,7 @@ func (s storeClient) fate(a action) (arrival, duration time.Duration, err error)
 		return untilEnd, untilEnd + oneWay, nil
 	case f.kind == storeDelaysCalls:
 		return 10 * sec, forever, nil
-	case f.kind == storeSlow:
+	case f.amount > 0: // storeSlow or storeFlaky
 		arrival = s.in.jitter(f.amount / 2)
 		return arrival, arrival + f.amount/2, nil
 	case f.kind == storeLosesReplies:
