@@ -70,7 +70,7 @@ func (d *delivery) isLostToOutage() bool {
 	}
 	if in.NoHealthPath {
 		// A trial that succeeds makes the proxy ignore its probe, so only the first outage counts.
-		// A service that answers 500 is not down, even if the retries then fill it and some get 503.
+		// A 503 from a service whose workers are all busy means overload, not an outage.
 		return d.status >= http.StatusBadGateway && d.busyWith == nil && len(in.faultsIn(span{0, d.from}, serviceFaults...)) == 1
 	}
 	return in.hasVerified(r.host)

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// startProcesses starts short processes until the test ends. Each holds the test's sockets until it calls exec.
+// startProcesses keeps starting short-lived processes until the test ends. Between fork and exec, each child
+// has a copy of the test's sockets.
 func startProcesses(t *testing.T) {
 	t.Helper()
 	var starters sync.WaitGroup
