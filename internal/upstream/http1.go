@@ -33,6 +33,11 @@ func (h *http1) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	client := clientOf(req)
 	if c := h.get(client); c != nil {
+		if err := checkSend(req.Context()); err != nil {
+			h.putBack(c)
+			closeBody(req)
+			return nil, notSent(err)
+		}
 		res, err := c.roundTrip(req)
 		if !errors.Is(err, ErrNotSent) {
 			return res, err
@@ -50,6 +55,11 @@ func (h *http1) RoundTrip(req *http.Request) (*http.Response, error) {
 	connecting.Go(func() { c, err = h.connect(req.Context()) })
 	connecting.Wait()
 	if err != nil {
+		closeBody(req)
+		return nil, notSent(err)
+	}
+	if err := checkSend(req.Context()); err != nil {
+		_ = c.Close()
 		closeBody(req)
 		return nil, notSent(err)
 	}
@@ -171,21 +181,36 @@ func (h *http1) put(c *conn) bool {
 	case c.pinned && !c.client.pin(h), !c.pinned && !h.upstream.config.KeepAlive:
 		return false
 	case c.pinned:
-		c.expiry.Reset(min(idleTimeoutPinned, c.keepAlive))
+		c.idleUntil = time.Now().Add(min(idleTimeoutPinned, c.keepAlive))
 	case h.passedTrials < requiredTrials, c.bodiless:
 		c.onTrial, c.bodiless = true, false
 		c.expiry.Reset(trialPeriod)
 		return true
 	default:
-		c.expiry.Reset(min(idleTimeout, c.keepAlive))
+		c.idleUntil = time.Now().Add(min(idleTimeout, c.keepAlive))
 	}
+	h.push(c)
+	return true
+}
+
+// putBack returns a connection from get that was not used after all. While new connections fail, as
+// they do without DNS, it may be the only way to the upstream. Its idle time keeps running, because
+// the upstream's does too.
+func (h *http1) putBack(c *conn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.push(c)
+}
+
+// push adds c to the idle connections until c.idleUntil. h.mu must be held.
+func (h *http1) push(c *conn) {
+	c.expiry.Reset(time.Until(c.idleUntil))
 	if len(h.idle) >= h.upstream.config.MaxIdleConns {
 		// Evict the oldest connection so that pinned connections cannot fill the pool.
 		_ = h.idle[0].Close()
 		h.idle = slices.Delete(h.idle, 0, 1)
 	}
 	h.idle = append(h.idle, c)
-	return true
 }
 
 // expire runs when c's trial period or idle timeout elapses.

@@ -114,25 +114,33 @@ func streamRefused(err error) bool {
 func isValidStatus(status int) bool { return 100 <= status && status <= 999 }
 
 // reserve returns an idle or new connection on which a stream has been reserved for req.
-func (h *http2) reserve(req *http.Request) (c *http2Conn, err error) {
-	if err := req.Context().Err(); err != nil {
+func (h *http2) reserve(req *http.Request) (*http2Conn, error) {
+	ctx := req.Context()
+	if err := ctx.Err(); err != nil {
 		return nil, err // don't waste a connection
 	}
-	for c = h.pop(); c != nil; c = h.pop() {
+	for c := h.pop(); c != nil; c = h.pop() {
 		// Reserve fails only after net/http's read loop has seen a close or a GOAWAY frame. That loop can lag
 		// on a busy machine, so also discard a connection whose socket is closed or has unread data.
-		if time.Until(c.retireAt) > 0 && isQuiet(c.socket) && c.Reserve() == nil {
+		if time.Until(c.retireAt) <= 0 || !isQuiet(c.socket) {
+			_ = c.Close()
+			continue
+		}
+		if err := checkSend(ctx); err != nil {
+			h.put(c) // see http1.putBack
+			return nil, err
+		}
+		if c.Reserve() == nil {
 			c.reused = true
-			break
+			return c, nil
 		}
 		_ = c.Close()
 	}
-	if c == nil {
-		if c, err = h.connect(req.Context()); err != nil {
-			return nil, err
-		}
+	c, err := h.connect(ctx)
+	if err != nil {
+		return nil, err
 	}
-	if err := checkSend(req.Context()); err != nil {
+	if err := checkSend(ctx); err != nil {
 		_ = c.Close()
 		return nil, err
 	}

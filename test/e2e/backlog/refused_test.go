@@ -92,7 +92,10 @@ func TestDeadBackendIsNoOutage(t *testing.T) {
 	}
 }
 
-// Only new connections fail, as they do without DNS. The port never opens again.
+// Only new connections fail, as they do without DNS. The port never opens again. One payment keeps a
+// connection busy meanwhile, because an idle one could expire on a slow machine.
+//
+// The simulation's TestPooledConnectionsOutlastDNSOutage has the races between the requests.
 func TestPooledConnectionEndsOutage(t *testing.T) {
 	forEachScheme(t, func(t *testing.T, scheme string) {
 		up, p, shim := startWithShim(t, scheme, harness.PaymentsRoute, harness.Created)
@@ -104,12 +107,14 @@ func TestPooledConnectionEndsOutage(t *testing.T) {
 		p.AwaitHealthPath(t)
 		g := harness.NewGate(t)
 		up.SetHandler(harness.Gated(g, harness.Created))
+		running := pay(p.Proxy)
+		g.AwaitArrival(t)
 		shim.Refuse()
 		const excess = 5 // keys for which the pool has no connection
-		payments := paySteadily(p.Proxy, shim.Accepted()+excess, 0)
+		payments := paySteadily(p.Proxy, shim.Accepted()-1+excess, 0)
 		p.AwaitWaitingFor(t, "upstream", excess)
 		g.Open()
-		wantPaid(t, up, payments...)
+		wantPaid(t, up, append(payments, running)...)
 	})
 }
 
