@@ -44,6 +44,9 @@ func (w *world) startClients() {
 	for _, f := range w.current(1).faultsIn(span{0, forever}, stranger) {
 		w.startStranger(f)
 	}
+	for _, f := range w.current(1).faultsIn(span{0, forever}, retryStorm) {
+		w.startRetryStorm(f)
+	}
 }
 
 // pay sends a payment until it succeeds or the retries are used up. Each retry goes to the next instance.
@@ -70,6 +73,19 @@ func (w *world) startStranger(f fault) {
 			w.current(1).send(op, mainHost, 10*sec)
 		})
 	}
+}
+
+// startRetryStorm sends a payment and hangs up. It then sends 300 patient retries in the course of f.
+func (w *world) startRetryStorm(f fault) {
+	const retries = 300
+	op := w.newOperation(fromRetrier)
+	w.at(f.from, func() {
+		w.current(1).send(op, mainHost, 10*ms)
+		for range retries {
+			time.Sleep(f.length() / retries)
+			w.actors.Go(func() { w.current(1).send(op, mainHost, time.Minute) })
+		}
+	})
 }
 
 // ids caches the store's ID for each key, which is the same in every scenario.
@@ -120,7 +136,7 @@ func (in *instance) send(op *operation, host string, timeout time.Duration) (res
 		defer func() {
 			r.to = in.now()
 			if value := recover(); value != nil && ctx.Err() == nil {
-				r.report(fmt.Sprint("response aborted: ", value))
+				r.reportCritical(fmt.Sprint("response aborted: ", value))
 			}
 			close(answered)
 		}()

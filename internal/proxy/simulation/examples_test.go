@@ -124,3 +124,19 @@ func TestClientsThatHangUpLeaveBacklog(t *testing.T) {
 	}})
 	r.since(32800 * ms).wantWait(sec)
 }
+
+// The leases expire while the requests are dialing, so none of those requests may be sent.
+func TestLostClaimIsNotSent(t *testing.T) {
+	r := run(t, scenario{TTL: 4 * sec, Until: 4 * sec, Faults: []fault{
+		dnsSlow.at(3*sec, 8*sec).with(3 * sec), storeDown.at(3500*ms, 8*sec),
+	}})
+	r.wantLost(0)
+}
+
+// The pooled connections carry all payments, until max_connection_age. The store is slow enough that
+// requests often find a connection just after another has failed to dial. They must not close it.
+func TestPooledConnectionsOutlastDNSOutage(t *testing.T) {
+	run(t, scenario{Work: 10 * ms, Interval: 30 * ms, Until: 7500 * ms, Faults: []fault{
+		storeSlow.at(0, 7500*ms).with(30 * ms), dnsDown.at(3*sec, 20*sec),
+	}}).wantUnpaid(0)
+}

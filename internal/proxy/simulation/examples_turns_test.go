@@ -94,3 +94,10 @@ func TestNoKeyFailsOpenAfterStoreIsBack(t *testing.T) {
 	r := run(t, scenario{FailOpen: true, Work: 10 * ms, Until: 9 * sec, Faults: []fault{storeSilent.at(sec, 11900*ms), paused.at(6*sec, 11*sec)}})
 	r.since(6*sec).wantFew("failed open", 0, func(op *operation) bool { return op.deliveries.has(isUnguarded) })
 }
+
+// If the retries kept their turns while they wait for the first request, they would use up the capacity.
+func TestWaitingDuplicatesHoldNoTurns(t *testing.T) {
+	run(t, scenario{Capacity: 8, Work: 10 * sec, Interval: 3 * sec, Until: 10 * sec, Faults: []fault{
+		retryStorm.at(sec, 2*sec),
+	}}).wantWait(slack)
+}

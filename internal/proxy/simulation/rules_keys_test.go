@@ -24,7 +24,7 @@ func (w *world) checkAtMostOnce(op *operation) {
 		expiredBeforeArrival := hasExpired && recording.applied+w.TTL <= r.from+slack
 		expiredBeforeRead := hasExpired && recording.applied <= r.from+slack && r.hadStoreFault()
 		if !released && !resent && !expiredBeforeArrival && !expiredBeforeRead {
-			r.report("ran twice")
+			r.reportCritical("ran twice")
 		}
 	}
 }
@@ -36,10 +36,13 @@ func (d *delivery) checkClaimed() {
 	if d.guarded {
 		acknowledged := func(c *storeCall) bool { return c.action == claim && c.applied != 0 && c.err == nil && c.to <= d.from }
 		if !slices.ContainsFunc(r.calls(), acknowledged) {
-			r.report("forwarded without a claim")
+			r.reportCritical("forwarded without a claim")
+		}
+		if d.keyState != driver.Claimed { // an operator may release such a key at any moment
+			r.reportCritical("forwarded after its claim was lost")
 		}
 		if c := r.op.lastWrite(release, d.to); c != nil && c.applied > d.from {
-			r.report("key freed while its request ran")
+			r.reportCritical("key freed while its request ran")
 		}
 		return
 	}
@@ -52,13 +55,13 @@ func (d *delivery) checkClaimed() {
 	readsWork := in.faultsIn(r.extendBack(storeTimeout+probeLag), storeDown, storeSilent, storeFrozen, storeSlow, storeLosesReplies, storeDelaysCalls, storeFlaky) == nil
 	switch {
 	case !in.FailOpen, !r.hadStoreFault() && !r.hadLongStoreOutage():
-		r.report("forwarded without a claim")
+		r.reportCritical("forwarded without a claim")
 	case !hasJustFailed && !r.hadLongStoreOutage() && !hasOtherFailures:
 		r.report("failed open without trying the store")
 	case r.isAloneOnInstance() && slices.ContainsFunc(r.calls(), func(c *storeCall) bool { return c.action != release && c.found == driver.Claimed && c.to <= d.from }):
-		r.report("failed open after it had found its key in progress")
+		r.reportCritical("failed open after it had found its key in progress")
 	case isCompleted && readsWork:
-		r.report("failed open although the record was readable")
+		r.reportCritical("failed open although the record was readable")
 	}
 }
 
@@ -69,7 +72,7 @@ func (r *request) checkResponse() {
 	switch r.result {
 	case "200":
 		if r.body != op.key || op.executions() == 0 {
-			r.report("wrong response")
+			r.reportCritical("wrong response")
 		}
 		if op.lastWrite(record, r.to) == nil && !r.hadStoreFault() && !r.hadLongStoreOutage() {
 			r.report("delivered before it was recorded")
@@ -85,7 +88,7 @@ func (r *request) checkResponse() {
 	case hungUp, "in_progress", "overloaded", "store_unavailable", "upstream_unreachable": // see rules_waits_test.go
 	default:
 		if !op.deliveries.has(func(d *delivery) bool { return strconv.Itoa(d.status) == r.result }) {
-			r.report("unexpected response " + r.result)
+			r.reportCritical("unexpected response " + r.result)
 		}
 	}
 }
@@ -97,7 +100,7 @@ func (w *world) checkFinalState(op *operation) {
 	switch {
 	case abandoned:
 	case sent == nil && op.finalState != driver.Free: // an expired claim stays for unknown_ttl, whatever the TTL is
-		op.requests.all()[0].report("held although never sent")
+		op.requests.all()[0].reportCritical("held although never sent")
 	case len(sent) > 0 && sent[len(sent)-1].status == http.StatusOK && op.lastWrite(record, forever) == nil:
 		sent[0].request.report("response never recorded")
 	}

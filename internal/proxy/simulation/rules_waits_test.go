@@ -250,13 +250,13 @@ var nonzeroGauge = regexp.MustCompile(`\nidemproxy_(waiting|in_flight|unrecorded
 func (in *instance) checkRecovered() {
 	for _, r := range in.requests.where(func(r *request) bool { return r.op.sender == fromInspector }) {
 		if r.result != "200" || r.wait().length() > probeGrace+backlogLimit(probeGrace) {
-			r.report("slow or failing after the faults")
+			r.reportCritical("slow or failing after the faults")
 		}
 	}
 	if in.pauseErr != nil {
-		in.violations.add(violation{name: "can't pause after the faults", subject: in.pauseErr.Error()})
+		in.violations.add(violation{name: "can't pause after the faults", subject: in.pauseErr.Error(), critical: true})
 	}
 	if gauge := nonzeroGauge.FindString(in.finalMetrics); gauge != "" {
-		in.violations.add(violation{name: "gauge not zero after the faults", subject: gauge})
+		in.violations.add(violation{name: "gauge not zero after the faults", subject: gauge, critical: true})
 	}
 }
