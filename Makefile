@@ -47,7 +47,7 @@ image: ## build the container image, tagged IMAGE (idemproxy:local)
 	DOCKER_BUILDKIT=1 docker build --build-arg VERSION=$(VERSION) --build-arg REVISION=$$(git rev-parse HEAD 2>/dev/null) \
 		--build-arg SOURCE_URL=$(SOURCE_URL) $(IMAGE_FLAGS) -t $(IMAGE) .
 
-test: ## run the unit and end-to-end tests, or SUITE=NAME (see CONTRIBUTING.md)
+test: ## run the quick tests, in two to three minutes, or SUITE=NAME (see CONTRIBUTING.md)
 	@scripts/test.sh '$(SUITE)' $(ARGS)
 
 lint: ## run every static check (the first run takes minutes)

@@ -24,6 +24,7 @@ func TestMain(m *testing.M) {
 		main()
 		return
 	}
+	testenv.ExitUnlessSuite(m)
 	os.Exit(m.Run())
 }
 

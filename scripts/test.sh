@@ -4,15 +4,17 @@
 #   scripts/test.sh [SUITE [ARGUMENT...]]
 #
 # A suite is a folder: the name of one under test, or a path such as internal/dedup. Without one, the unit
-# and end-to-end tests run, and the suite "race" runs them with -race. Arguments are passed to go test.
+# tests and test/e2e/smoke run. The suite "race" runs those and the rest of test/e2e with -race. Arguments are
+# passed to go test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ -n "${MAKELEVEL:-}" ] || GOTOOLCHAIN=go$(sed -n 's/^go //p' go.mod) # otherwise, the Makefile has set it
 export GOTOOLCHAIN
 export TEST_PROGRAM=$PWD/.cache/test/idemproxy # built once for all packages
+export TEST_SUITES=true # a plain go test skips the suites; see test/support/testenv/suite.go
 
 suite=${1:-} arguments=("${@:2}")
-[ "$suite" != race ] || suite='' arguments+=(-race)
+[ "$suite" != race ] || arguments+=(-race)
 
 die() { echo "test: $*" >&2; exit 2; }
 has() { [[ " ${arguments[*]:-} " == *" $1 "* ]]; }
@@ -24,12 +26,16 @@ named_folders() { { tested test; echo internal/proxy/simulation; printf '%s\n' t
 
 # packages prints the tested folders of the suite.
 packages() {
-	local folders='test/e2e cmd internal test/support'
-	if [ -n "$suite" ]; then
+	local folders
+	case $suite in
+	'') folders='internal/store cmd test/e2e/smoke internal test/support' ;; # the slowest first
+	race) folders='test/e2e cmd internal test/support' ;;
+	*)
 		folders=$(named_folders | grep "/$suite\$" || true)
 		[ -n "$folders" ] || [ ! -d "$suite" ] || folders=${suite#./}
-	fi
-	for folder in $folders; do tested "$folder"; done
+		;;
+	esac
+	for folder in $folders; do tested "$folder"; done | awk '!seen[$0]++'
 }
 
 # runner FOLDER names the run_ function below that tests a folder.
@@ -158,8 +164,8 @@ run_forms() {
 	go_test forms -parallel 2 ./forms
 }
 
-# On its own, the simulation needs neither the binary nor a server.
-run_simulation() { CGO_ENABLED=$cgo go test $flags -count=1 -vet=off -timeout 80m "$@" ${arguments+"${arguments[@]}"}; }
+# On its own, the simulation needs neither the binary nor a server. In its folder, go test shows the totals.
+run_simulation() { CGO_ENABLED=$cgo go -C "$1" test $flags -count=1 -vet=off -timeout 80m ${arguments+"${arguments[@]}"}; }
 
 run_abuse() {
 	build

@@ -23,8 +23,15 @@ var Suite struct {
 	Binary string // path of the idemproxy binary
 }
 
-// Main runs a package's tests against [testenv.Binary] and exits. With -short, it runs no tests.
+// Main runs a suite's tests against [testenv.Binary] and exits. It runs no tests with -short, or in
+// a plain `go test`; see [testenv.ExitUnlessSuite].
 func Main(m *testing.M) {
+	testenv.ExitUnlessSuite(m)
+	MainWithoutSuite(m)
+}
+
+// MainWithoutSuite is like [Main], for the tests that `make test` and a plain `go test` run too.
+func MainWithoutSuite(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
 		fmt.Println("skipping end-to-end tests in short mode")

@@ -313,3 +313,20 @@ func (p *Proxy) AwaitHealthPath(t *testing.T) {
 	p.AwaitLog(t, "health_path verified")
 	time.Sleep(200 * time.Millisecond) // the least time between two probes that 500s start
 }
+
+// StartFile starts a proxy with a configuration file from the repository, such as
+// "configs/payments.yaml", and with additional environment variables.
+func StartFile(t *testing.T, name string, up *Upstream, env ...string) *Proxy {
+	t.Helper()
+	p := NewProxy(t)
+	p.ConfigFile = "../../../" + name
+	return p.LaunchShipped(up, env)
+}
+
+// LaunchShipped serves p.ConfigFile. It overrides only the addresses, and the timeouts that a test needs.
+func (p *Proxy) LaunchShipped(up *Upstream, env []string) *Proxy {
+	p.T.Helper()
+	p.Env = append(env, "IDEMPROXY_UPSTREAM_URL="+up.URL, "IDEMPROXY_SERVER_LISTEN="+p.Addr, "IDEMPROXY_ADMIN_LISTEN="+p.AdminAddr,
+		"IDEMPROXY_SERVER_DRAIN_DELAY=0s", "IDEMPROXY_STORE_TIMEOUT=30s")
+	return p.Launch("serve", "--config", p.ConfigFile)
+}

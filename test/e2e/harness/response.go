@@ -3,11 +3,14 @@ package harness
 import (
 	"bufio"
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strconv"
 	"strings"
+	"testing"
 )
 
 // A Field is a header or trailer line.
@@ -176,4 +179,29 @@ func truncatedLineError(line string) error {
 		return nil
 	}
 	return fmt.Errorf("the last line is truncated: %q", line)
+}
+
+// WantSimpleError checks that r is a proxy error in the simple format, with the given status, code,
+// and message.
+func (r *Response) WantSimpleError(t *testing.T, status int, code, message string) {
+	t.Helper()
+	if r.Status != status || r.Get("Content-Type") != "application/json" {
+		t.Fatalf("got\n%s\nwant a %d JSON response", r, status)
+	}
+	keyHash := regexp.MustCompile(`[\w-]{43}`).Find(r.Body)
+	if concernsKey := code != "missing_key" && code != "upstream_unreachable"; concernsKey && keyHash == nil {
+		t.Errorf("got body %s, want a key_hash", r.Body)
+	}
+	want, _ := json.Marshal(struct {
+		Error   string `json:"error"`
+		Code    string `json:"code"`
+		KeyHash string `json:"key_hash,omitempty"`
+	}{message, code, string(keyHash)})
+	if string(r.Body) != string(want)+"\n" {
+		t.Errorf("got body %s, want %s", r.Body, want)
+	}
+	if r.Get("Cache-Control") != "no-store" {
+		t.Errorf("got Cache-Control %q, want no-store", r.Get("Cache-Control"))
+	}
+	r.WantNoSecrets(t)
 }

@@ -2,38 +2,12 @@ package lifecycle
 
 import (
 	"encoding/json"
-	"regexp"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
 )
 
 // This file tests the errors.format and errors.codes settings.
-
-// wantSimpleError checks that r is a proxy error in the simple format, with the given status, code,
-// and message.
-func wantSimpleError(t *testing.T, r *harness.Response, status int, code, message string) {
-	t.Helper()
-	if r.Status != status || r.Get("Content-Type") != "application/json" {
-		t.Fatalf("got\n%s\nwant a %d JSON response", r, status)
-	}
-	keyHash := regexp.MustCompile(`[\w-]{43}`).Find(r.Body)
-	if concernsKey := code != "missing_key" && code != "upstream_unreachable"; concernsKey && keyHash == nil {
-		t.Errorf("got body %s, want a key_hash", r.Body)
-	}
-	want, _ := json.Marshal(struct {
-		Error   string `json:"error"`
-		Code    string `json:"code"`
-		KeyHash string `json:"key_hash,omitempty"`
-	}{message, code, string(keyHash)})
-	if string(r.Body) != string(want)+"\n" {
-		t.Errorf("got body %s, want %s", r.Body, want)
-	}
-	if r.Get("Cache-Control") != "no-store" {
-		t.Errorf("got Cache-Control %q, want no-store", r.Get("Cache-Control"))
-	}
-	r.WantNoSecrets(t)
-}
 
 func TestSimpleErrorFormat(t *testing.T) {
 	t.Parallel()
@@ -45,7 +19,7 @@ func TestSimpleErrorFormat(t *testing.T) {
 	running := p.SendAsync(req)
 	g.AwaitArrival(t)
 	busy := p.Send(t, req)
-	wantSimpleError(t, busy, 409, "in_progress", "idempotency-key in-flight; retry shortly")
+	busy.WantSimpleError(t, 409, "in_progress", "idempotency-key in-flight; retry shortly")
 	busy.WantRetryHeaders(t, "in_progress")
 	if busy.Get("Link") != `<https://example.com/docs>; rel="describedby"` {
 		t.Errorf("got Link %q, want a describedby link to docs_url", busy.Get("Link"))
@@ -56,18 +30,18 @@ func TestSimpleErrorFormat(t *testing.T) {
 	other := req
 	other.Body = "y"
 	reused := p.Send(t, other)
-	wantSimpleError(t, reused, 422, "IDEMPOTENCY_CONFLICT", "idempotency-key reused with a different request")
+	reused.WantSimpleError(t, 422, "IDEMPOTENCY_CONFLICT", "idempotency-key reused with a different request")
 	reused.WantRetryHeaders(t, "key_reuse")
-	wantSimpleError(t, p.Send(t, harness.Request{}), 400, "missing_key", "idempotency-key missing")
+	p.Send(t, harness.Request{}).WantSimpleError(t, 400, "missing_key", "idempotency-key missing")
 
 	up.SetHandler(harness.DropConnection())
-	wantSimpleError(t, p.Send(t, harness.Request{Key: harness.NewKey()}), 502, "upstream_failed", "upstream failed")
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantSimpleError(t, 502, "upstream_failed", "upstream failed")
 
 	up.SetHandler(harness.Created)
 	req = harness.Request{Target: "/conflict", Key: harness.NewKey(), Body: "x"}
 	p.Send(t, req).WantFresh(t, 201)
 	req.Body = "y"
-	wantSimpleError(t, p.Send(t, req), 409, "key_reuse", "idempotency-key reused with a different request")
+	p.Send(t, req).WantSimpleError(t, 409, "key_reuse", "idempotency-key reused with a different request")
 
 	// Metrics and logs use the standard code, not the custom one.
 	p.AwaitMetrics(t, map[string]float64{`conflicts_total{reason="key_reuse",route="simple"}`: 1})
@@ -98,7 +72,7 @@ func TestCustomErrorCodes(t *testing.T) {
 func TestErrorFormatAppliesToPassThrough(t *testing.T) {
 	t.Parallel()
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + harness.LocalAddr(1), Routes: `  - {name: simple, path: /pay, missing_header: pass-through, errors: {format: simple}}`})
-	wantSimpleError(t, p.Send(t, harness.Request{}), 502, "upstream_unreachable", "upstream unreachable")
-	wantSimpleError(t, p.Send(t, harness.Request{Key: harness.NewKey()}), 502, "upstream_unreachable", "upstream unreachable")
+	p.Send(t, harness.Request{}).WantSimpleError(t, 502, "upstream_unreachable", "upstream unreachable")
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantSimpleError(t, 502, "upstream_unreachable", "upstream unreachable")
 	p.Send(t, harness.Request{Target: "/elsewhere"}).WantRejected(t, 502, "upstream_unreachable")
 }

@@ -19,12 +19,12 @@ func TestImageFileAppliesMissingHeaderVariable(t *testing.T) {
 				env = append(env, "IDEMPROXY_DEFAULTS_KEY_FROM_0_HEADER=X-Order", "IDEMPROXY_DEFAULTS_IDENTITY_HEADER=X-Account")
 			}
 			listed := []string{"IDEMPROXY_ROUTES_0_NAME=default", "IDEMPROXY_ROUTES_0_PATH=/", "IDEMPROXY_ROUTES_0_MISSING_HEADER=pass-through"}
-			p := startFile(t, file, up, append(listed, env...)...)
+			p := harness.StartFile(t, file, up, append(listed, env...)...)
 			keyed := harness.Request{Key: harness.NewKey(), Header: []string{"X-Account: acme"}}
 			first := p.Send(t, keyed).WantFresh(t, 201)
 			p.Stop()
 
-			p = startFile(t, file, up, env...)
+			p = harness.StartFile(t, file, up, env...)
 			p.Send(t, keyed).WantReplayOf(t, first)
 			for range 2 {
 				p.Send(t, harness.Request{Header: []string{"X-Order: order-17", "X-Account: acme"}})

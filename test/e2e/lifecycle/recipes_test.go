@@ -27,14 +27,6 @@ import (
 
 const root = "../../../"
 
-// startFile starts a proxy with a file from the repository.
-func startFile(t *testing.T, name string, up *harness.Upstream, env ...string) *harness.Proxy {
-	t.Helper()
-	p := harness.NewProxy(t)
-	p.ConfigFile = root + name
-	return launchShipped(p, up, env)
-}
-
 // recipe returns the first YAML block under a heading of a document.
 func recipe(t *testing.T, document, heading string) string {
 	t.Helper()
@@ -69,14 +61,7 @@ func startRecipe(t *testing.T, config string, up *harness.Upstream, env ...strin
 	}
 	p := harness.NewProxy(t)
 	harness.WriteFile(t, p.ConfigFile, config)
-	return launchShipped(p, up, env)
-}
-
-func launchShipped(p *harness.Proxy, up *harness.Upstream, env []string) *harness.Proxy {
-	p.T.Helper()
-	p.Env = append(env, "IDEMPROXY_UPSTREAM_URL="+up.URL, "IDEMPROXY_SERVER_LISTEN="+p.Addr, "IDEMPROXY_ADMIN_LISTEN="+p.AdminAddr,
-		"IDEMPROXY_SERVER_DRAIN_DELAY=0s", "IDEMPROXY_STORE_TIMEOUT=30s")
-	return p.Launch("serve", "--config", p.ConfigFile)
+	return p.LaunchShipped(up, env)
 }
 
 // secretFile returns the path of a new file with the given content.
@@ -151,7 +136,7 @@ func TestPaymentsConfig(t *testing.T) {
 	db.Exec("CREATE ROLE payments LOGIN PASSWORD 'postgres-password'")
 	db.Exec("GRANT CREATE ON DATABASE postgres TO payments") // the only privilege that the payments guide asks for
 	env := []string{"POSTGRES_URL=postgres://" + db.Addr() + "/postgres", "POSTGRES_PASSWORD_FILE=" + secretFile(t, "postgres-password")}
-	p, other := startFile(t, "configs/payments.yaml", up, env...), startFile(t, "configs/payments.yaml", up, env...)
+	p, other := harness.StartFile(t, "configs/payments.yaml", up, env...), harness.StartFile(t, "configs/payments.yaml", up, env...)
 	post := func(target, key, body string, header ...string) harness.Request {
 		return harness.Request{Target: target, Key: key, Body: body, Header: append(header, "X-Account-Id: acme")}
 	}
@@ -243,7 +228,7 @@ func TestMultiTenantConfig(t *testing.T) {
 	t.Parallel()
 	up, authz := harness.NewUpstream(t, harness.Created), harness.NewUpstream(t, harness.Text(200, ""))
 	issuer, token := startIssuer(t)
-	p := startFile(t, "configs/multi-tenant.yaml", up, "OIDC_ISSUER="+issuer, "AUTHZ_URL="+authz.URL,
+	p := harness.StartFile(t, "configs/multi-tenant.yaml", up, "OIDC_ISSUER="+issuer, "AUTHZ_URL="+authz.URL,
 		"REDIS_URL_FILE="+secretFile(t, harness.SharedRedis(t).URL), "IDEMPROXY_DEFAULTS_REPLAY_AUTH_TIMEOUT=30s")
 	send := func(r harness.Request, tenant, authorization string) *harness.Response {
 		return p.Send(t, viaGateway(r, "X-Tenant-Id: "+tenant, authorization))
@@ -291,7 +276,7 @@ func TestPackagedConfigKeepsKeysAndNamesUnknownOutcomes(t *testing.T) {
 	first := old.Send(t, req).WantFresh(t, 201)
 	old.Stop()
 
-	p := startFile(t, "deploy/systemd/idemproxy.yaml", up, "IDEMPROXY_STORE_FILE_PATH="+path)
+	p := harness.StartFile(t, "deploy/systemd/idemproxy.yaml", up, "IDEMPROXY_STORE_FILE_PATH="+path)
 	p.Send(t, req).WantReplayOf(t, first)
 	up.SetHandler(harness.DropConnection())
 	p.Send(t, harness.Request{Key: "order-7"}).WantRejected(t, 502, "upstream_failed")
@@ -322,7 +307,7 @@ func TestStarterConfigs(t *testing.T) {
 				env = test.env(t)
 			}
 			up := harness.NewUpstream(t, harness.Created)
-			p := startFile(t, test.file, up, env...)
+			p := harness.StartFile(t, test.file, up, env...)
 			r := harness.Request{Target: test.target, Key: harness.NewKey(), Body: "100", Header: []string{newToken()}}
 			first := p.Send(t, viaGateway(r)).WantFresh(t, 201)
 			p.Send(t, viaGateway(r)).WantReplayOf(t, first)

@@ -27,7 +27,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	flag.Parse()
+	testenv.ExitUnlessSuite(m)
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
 		_ = f.Value.Set("8") // these tests mostly wait rather than compute
 	}

@@ -225,6 +225,7 @@ func StartPgBouncer(t testing.TB, server *PostgresServer) string {
 // StartPgBouncerWithPool is like StartPgBouncer, but with the given number of server connections.
 func StartPgBouncerWithPool(t testing.TB, server *PostgresServer, poolSize int) string {
 	t.Helper()
+	SkipUnlessSuite(t, "integration")
 	RequireProgram(t, "pgbouncer")
 	p := &daemon{dir: server.dir, port: FreePort(), owner: server.owner}
 	command, err := server.PgBouncerCommand(p.port, poolSize)

@@ -1,0 +1,12 @@
+package differential
+
+import (
+	"testing"
+
+	"idemproxy/test/support/testenv"
+)
+
+func TestMain(m *testing.M) {
+	testenv.ExitUnlessSuite(m)
+	m.Run()
+}
