@@ -72,3 +72,31 @@ func TestMissingStandbyLimitsWait(t *testing.T) {
 	p.Send(t, req).WantReplayOf(t, first)
 	up.WantBodyExecutions(t, req.Body, 1)
 }
+
+// A read-only Redis rejects each claim within milliseconds. The requests must wait for the store, which
+// outage_timeout limits, and not also for turns in the backlog.
+func TestReadOnlyRedisLimitsWait(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	up, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.Created, harness.PaymentsRoute)
+	completed := harness.Request{Key: harness.NewKey()}
+	first := p.Send(t, completed).WantFresh(t, 201)
+
+	server.Do("REPLICAOF", "127.0.0.1", testenv.FreePort())
+	payments := newPayments(60)
+	var pending []harness.Pending
+	for _, r := range payments {
+		time.Sleep(50 * time.Millisecond)
+		pending = append(pending, p.SendAsync(r))
+	}
+	p.Send(t, completed).WantReplayOf(t, first)
+	wantUnavailable(t, pending)
+	p.AwaitInFlight(t, 0)
+	if forStore, forTurn := p.Waits(t, "store"), p.Waits(t, "backlog"); forStore == 0 || forTurn > 0 {
+		t.Errorf("%v requests waited for the store and %v for a turn, want only waits for the store", forStore, forTurn)
+	}
+
+	server.Do("REPLICAOF", "NO", "ONE")
+	p.SendUntilFinal(t, payments[0]).WantFresh(t, 201)
+	up.WantExecutions(t, 2)
+}
