@@ -3,6 +3,7 @@ package backlog
 import (
 	"io"
 	"net/http"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -140,18 +141,53 @@ func TestRedirectHopTakesTurn(t *testing.T) {
 
 func TestStreamKeepsTurn(t *testing.T) {
 	t.Parallel()
-	s := start(t, harness.Config{Store: harness.MemoryStore(), Upstream: "capacity: 1", Routes: harness.PaymentsRoute})
-	s.up.SetHandler(harness.TwoEvents("text/event-stream", s.gate))
-	stream := s.PostKey(t.Context(), t, harness.H2CClient(t), harness.NewKey(), "x")
-	s.up.SetHandler(harness.Created)
-	next := pay(s.Proxy)
-	s.AwaitWaitingFor(t, "backlog", 1)
-	s.up.WantExecutions(t, 1)
-	s.gate.Open()
-	if events, err := io.ReadAll(stream.Body); err != nil || string(events) != "one\n\ntwo\n\n" {
-		t.Errorf("got %q and error %v, want both events", events, err)
+	for _, routes := range []string{harness.PaymentsRoute, statusOnlyRoute} {
+		s := start(t, harness.Config{Store: harness.MemoryStore(), Upstream: "capacity: 1", Routes: routes})
+		s.up.SetHandler(harness.TwoEvents("text/event-stream", s.gate))
+		stream := s.PostKey(t.Context(), t, harness.H2CClient(t), harness.NewKey(), "x")
+		s.up.SetHandler(harness.Created)
+		next := pay(s.Proxy)
+		s.AwaitWaitingFor(t, "backlog", 1)
+		s.up.WantExecutions(t, 1)
+		s.gate.Open()
+		if events, err := io.ReadAll(stream.Body); err != nil || string(events) != "one\n\ntwo\n\n" {
+			t.Errorf("got %q and error %v, want both events", events, err)
+		}
+		wantPaid(t, s.up, next)
 	}
-	wantPaid(t, s.up, next)
+}
+
+const statusOnlyRoute = `  - {name: payments, path: /pay, record_response: status}`
+
+func TestSlowReaderHoldsNoTurn(t *testing.T) {
+	t.Parallel()
+	const size = 16 * harness.MiB // more than the sockets' buffers hold
+	s := start(t, harness.Config{
+		Store: harness.MemoryStore(), Upstream: "capacity: 1", Server: "send_timeout: 4m", Routes: statusOnlyRoute,
+	})
+	s.up.SetHandler(harness.Text(201, strings.Repeat("x", size)))
+	download := s.PostKey(t.Context(), t, harness.H2CClient(t), harness.NewKey(), "x")
+	s.up.SetHandler(harness.Created)
+	wantPaid(t, s.up, pay(s.Proxy))
+	if n, err := io.Copy(io.Discard, download.Body); err != nil || n != size {
+		t.Errorf("got %d bytes and error %v, want the whole response", n, err)
+	}
+}
+
+// Such clients get no 503, so IdemproxyOverloaded needs this series to notice calls that hang.
+func TestClientThatLeavesQueueIsCounted(t *testing.T) {
+	t.Parallel()
+	const gaveUp = `waits_total{reason="backlog",result="gave_up",route="payments"}`
+	s := startPool(t, harness.Config{Store: harness.MemoryStore()})
+	payments := s.fill(t)
+	s.AwaitMetrics(t, map[string]float64{gaveUp: 0})
+	frames := harness.NewFrameClient(t, s.Proxy)
+	frames.Post(t, 1, "/pay", harness.NewKey(), "x", true)
+	s.AwaitWaitingFor(t, "backlog", queueLength+1)
+	frames.Close()
+	s.AwaitMetrics(t, map[string]float64{gaveUp: 1})
+	s.gate.Open()
+	wantPaid(t, s.up, payments...)
 }
 
 // The pause waits for the running requests, but not for the queue.
