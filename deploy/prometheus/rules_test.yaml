@@ -128,6 +128,18 @@ tests:
           - {labels: '{alertname="IdemproxyAuthUnavailable", job="replay"}', value: 1}
           - {labels: '{alertname="IdemproxyAuthUnavailable", job="jwks"}', value: 1}
 
+  - name: clients that keep giving up in the queue fire an alert, but the backlog of a deploy doesn't
+    interval: 15s
+    input_series:
+      - {series: 'idemproxy_waits_total{job="hung",instance="a",route="pay",reason="backlog",result="gave_up"}', values: '0x8 0+40x72'}
+      # Two deploys, ten minutes apart. After each, impatient clients give up for a minute.
+      - {series: 'idemproxy_waits_total{job="deploy",instance="a",route="pay",reason="backlog",result="gave_up"}', values: '0x8 0+200x4 800x34 800+200x4 1600x26'}
+      - {series: 'idemproxy_waits_total{job="busy",instance="a",route="pay",reason="backlog",result="resumed"}', values: '0+500x80'}
+    promql_expr_test:
+      - expr: 'group by (alertname, job) (last_over_time(ALERTS{alertstate="firing"}[20m]))'
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="IdemproxyOverloaded", job="hung"}', value: 1}]
+
   - name: a store that two instances find nearly full is reported once
     interval: 1m
     input_series:

@@ -218,15 +218,16 @@ groups:
         expr: |
           count by (namespace, job) (
             sum by (namespace, job, instance) (rate(idemproxy_rejects_total{reason="overloaded"}[5m])) > 0
+              or sum by (namespace, job, instance) (rate(idemproxy_waits_total{reason="backlog",result="gave_up"}[2m])) > 0
               or max by (namespace, job, instance) (idemproxy_buffered_bytes > 0.8 * idemproxy_max_buffered_bytes)
           )
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.job }} is at a concurrency or memory limit, or above 80% of limits.max_buffered_bytes, on {{ $value }} of its instances.'
+          summary: '{{ $labels.job }} is at upstream.capacity or another limit, or above 80% of limits.max_buffered_bytes, on {{ $value }} of its instances.'
           description: >-
-            At the limit, clients get 503 overloaded and can safely retry. First check whether the upstream or the store is slow. If not,
-            add instances or memory, or raise the limits.
+            At the limit, clients time out or get 503 overloaded, and can safely retry. First check whether the upstream or the store is slow:
+            calls that hang on one route can use all of upstream.capacity. If not, add instances or memory, or raise the limits.
           runbook: docs/operations/troubleshooting.md#the-proxy-is-overloaded
 
       - alert: IdemproxyReloadRejected
