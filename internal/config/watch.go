@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"idemproxy/internal/store/driver"
 	"idemproxy/internal/task"
 )
 
@@ -23,7 +22,7 @@ func Watch(ctx context.Context, file string) <-chan struct{} {
 	}
 	reported := contents()
 	go func() {
-		for last := reported; driver.Sleep(ctx, time.Second); {
+		for last := reported; task.Sleep(ctx, time.Second); {
 			now := contents()
 			if now == last && now != reported {
 				reported = now

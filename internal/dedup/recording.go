@@ -10,6 +10,7 @@ import (
 
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 // A large or streamed response is recorded in parts while it is delivered. Each part is a store
@@ -92,7 +93,7 @@ func readPart(ctx context.Context, retryFor time.Duration, get func() (driver.En
 		if err == nil {
 			return part.Data, nil
 		}
-		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !driver.Sleep(ctx, pollInterval) {
+		if errors.Is(err, driver.ErrUnreadable) || time.Since(began) > retryFor || !task.Sleep(ctx, pollInterval) {
 			return nil, fmt.Errorf("read response part: %w", err)
 		}
 	}
@@ -102,7 +103,7 @@ func readPart(ctx context.Context, retryFor time.Duration, get func() (driver.En
 // when a response is not stored: the claim is completed early, but the key must not expire while
 // the upstream is still sending the response.
 func (c *Claim) KeepRecordAlive(ctx context.Context) {
-	for driver.Sleep(ctx, c.rule.Lease/3) { // a failure is retried in the next round
+	for task.Sleep(ctx, c.rule.Lease/3) { // a failure is retried in the next round
 		_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.rule.Lease + c.TTL()})
 	}
 }

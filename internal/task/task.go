@@ -1,5 +1,5 @@
 // Package task tracks running work so that a shutdown or a pause can wait for it. The package also
-// recovers from panics in that work.
+// recovers from panics in that work, and has small helpers for goroutines.
 package task
 
 import (
@@ -69,6 +69,17 @@ func (c *Counter) Wait(ctx context.Context) bool {
 		}
 	}
 	return true
+}
+
+// Sleep waits for the duration d and returns true. If ctx is done first, it returns false
+// immediately.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
 }
 
 // Signal sends v on c, unless that would block. With a capacity of one, c then wakes the goroutine

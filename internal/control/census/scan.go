@@ -9,6 +9,7 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -44,7 +45,7 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 			cursor, failures = next, 0
 			pause = min(pause, pauseFactor*time.Since(start)) // a longer pause would risk the lease
 		}
-		if !driver.Sleep(ctx, pause) {
+		if !task.Sleep(ctx, pause) {
 			break
 		}
 		if time.Since(renewed) >= pollInterval {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"idemproxy/internal/setting"
-	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -40,10 +40,10 @@ func (m *Monitor) preStop(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), limit)
 	defer cancel()
 
-	driver.Sleep(ctx, delay)
+	task.Sleep(ctx, delay)
 	// Require two quiet polls in a row, because a connection becomes idle only after its request
 	// has stopped counting as running.
-	for quiet := 0; quiet < 2 && driver.Sleep(ctx, preStopPoll); {
+	for quiet := 0; quiet < 2 && task.Sleep(ctx, preStopPoll); {
 		if quiet++; m.options.Gate.InFlight() > 0 || m.options.Retiring() {
 			quiet = 0
 		}

@@ -76,17 +76,6 @@ func CheckOpen(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// Sleep waits for the duration d and returns true. If ctx is done first, it returns false
-// immediately.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // ShardOf returns the result of s's Sharder, or "" if it has none.
 func ShardOf(s Store, id ID) string {
 	if sharder, ok := s.(Sharder); ok {

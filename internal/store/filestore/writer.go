@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -182,7 +183,7 @@ func finish(batch []*pendingSwap, err error) {
 
 // expireLoop periodically scans the index and sends expired entries to the writer for deletion.
 func (s *Store) expireLoop() {
-	for driver.Sleep(s.ctx, expireInterval) {
+	for task.Sleep(s.ctx, expireInterval) {
 		f := s.current.Load().file
 		if f == nil {
 			continue

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -39,7 +40,7 @@ func Watch(ctx context.Context, store driver.Store, report func(Loss), show func
 	m := newMarker(store)
 	var incident Incident
 	var unshared []Loss // kept until the store accepts them
-	for ok := true; ok; ok = driver.Sleep(ctx, interval) {
+	for ok := true; ok; ok = task.Sleep(ctx, interval) {
 		if loss, lost := m.advance(ctx); lost {
 			report(loss)
 			unshared = append(unshared, loss)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 // shards is the number of independently locked maps. It is large so that scanning one for expired
@@ -121,7 +122,7 @@ func (s *Store) removeExpired(now int64) bool {
 
 // expireLoop deletes expired entries periodically until the store is closed.
 func (s *Store) expireLoop(interval time.Duration) {
-	for driver.Sleep(s.ctx, interval) {
+	for task.Sleep(s.ctx, interval) {
 		s.removeExpired(s.now())
 	}
 }

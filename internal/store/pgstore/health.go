@@ -13,6 +13,7 @@ import (
 
 	"idemproxy/internal/setting"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -137,7 +138,7 @@ func (h *health) recordPurge(took time.Duration, err error) {
 // purgeLoop deletes expired rows periodically until the store is closed.
 func (s *Store) purgeLoop(interval time.Duration) {
 	var from time.Time
-	for n := 1; driver.Sleep(s.ctx, interval); n++ {
+	for n := 1; task.Sleep(s.ctx, interval); n++ {
 		if n%fullPurgeEvery == 0 {
 			from = time.Time{}
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 // limitBackoff is how long calls share the open connections after the server has rejected another one.
@@ -68,7 +68,7 @@ func (s *Store) acquireOpen(ctx context.Context) (*pgxpool.Conn, error) {
 		defer func() { <-s.limit.turn }()
 	case <-ctx.Done():
 	}
-	for ok := ctx.Err() == nil; ok; ok = driver.Sleep(ctx, time.Millisecond) {
+	for ok := ctx.Err() == nil; ok; ok = task.Sleep(ctx, time.Millisecond) {
 		if stat := s.pool.Stat(); stat.IdleConns() > 0 || stat.AcquiredConns() == 0 {
 			if conn, err := s.pool.Acquire(ctx); !s.limit.note(err) || s.openConns() == 0 {
 				return conn, err

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -59,7 +60,7 @@ func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent boo
 			err = s.migrate(ctx)
 			retry = err == nil
 		} else {
-			retry = retry && isTransient(err) && driver.Sleep(ctx, firstBackoff<<failures)
+			retry = retry && isTransient(err) && task.Sleep(ctx, firstBackoff<<failures)
 		}
 		if !retry {
 			return s.storeError(err, maybeApplied)
@@ -80,7 +81,7 @@ func (s *Store) awaitRepeat(ctx context.Context, err error, blocked *int, elapse
 		return true // the first miss is usually a lost race
 	}
 	pause := min(firstBackoff+elapsed, s.timeout*3/4-elapsed)
-	return pause > 0 && driver.Sleep(ctx, pause)
+	return pause > 0 && task.Sleep(ctx, pause)
 }
 
 // migrate creates the table. If ctx is done first, migrate returns but the migration continues in

@@ -15,6 +15,7 @@ import (
 
 	"idemproxy/internal/store/batch"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -76,7 +77,7 @@ func (s *Store) run(ctx context.Context, in *invocation) (any, error) {
 		if strings.HasPrefix(serverReply(err), "MOVED") { // the server is a Cluster node, although HELLO did not reveal that
 			s.switchToCluster()
 		}
-		if attempt == maxRetries || !isTransient(err) || !driver.Sleep(ctx, firstBackoff<<attempt) {
+		if attempt == maxRetries || !isTransient(err) || !task.Sleep(ctx, firstBackoff<<attempt) {
 			return nil, storeError(err, maybeApplied)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/driver"
+	"idemproxy/internal/task"
 )
 
 const (
@@ -47,7 +48,7 @@ func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *za
 
 // run repeats the check until ctx is canceled.
 func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
-	for driver.Sleep(ctx, checkInterval) {
+	for task.Sleep(ctx, checkInterval) {
 		warnings, err := store.CheckReadOnly(ctx, c.store)
 		if err != nil {
 			// Have the health monitor poll the store. It logs store failures, so err is not

@@ -11,6 +11,7 @@ import (
 	"idemproxy/internal/store"
 	"idemproxy/internal/store/driver"
 	"idemproxy/internal/store/marker"
+	"idemproxy/internal/task"
 )
 
 func newAcknowledgeCommand() *cobra.Command {
@@ -63,7 +64,7 @@ func acknowledgeShared(cmd *cobra.Command, settings store.Config) error {
 	return withStore(settings, func(admin keyadmin.Admin) error {
 		for deadline := time.Now().Add(lossTimeout); ; {
 			err := acknowledge(cmd, admin)
-			if !errors.Is(err, marker.ErrNoIncident) || time.Now().After(deadline) || !driver.Sleep(cmd.Context(), 250*time.Millisecond) {
+			if !errors.Is(err, marker.ErrNoIncident) || time.Now().After(deadline) || !task.Sleep(cmd.Context(), 250*time.Millisecond) {
 				return err
 			}
 		}
