@@ -70,7 +70,7 @@ func TestMarkClientGoneNeverChangesTheResult(t *testing.T) {
 				marked.Wait()
 				claim.MarkClientGone()
 				got := "claimed"
-				if d, ok := ledger.Peek(ctx, rule, op); ok {
+				if d := ledger.Peek(ctx, rule, op); d.KeyExists() {
 					got = outcome(d)
 				}
 				if err != nil || got != want {
@@ -110,7 +110,7 @@ func TestDuplicateIsRetryWhileItsClaimEnds(t *testing.T) {
 				claim := ledger.Claim(t.Context(), rule, op).Claim
 				go end(t.Context(), claim)
 				synctest.Wait()
-				if d, _ := ledger.Peek(t.Context(), rule, op); !d.Conflict.IsRetry {
+				if d := ledger.Peek(t.Context(), rule, op); !d.Conflict.IsRetry {
 					t.Errorf("got %+v, want a retry that may wait", d.Conflict)
 				}
 				close(hung.resumed)

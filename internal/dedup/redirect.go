@@ -185,7 +185,7 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *polic
 			return Decision{Rejection: rej}, nil
 		}
 	}
-	return Decision{}, hop(*op, id, chain)
+	return Decision{Free: true}, hop(*op, id, chain)
 }
 
 // isOriginalRequest reports whether op, whose target has the given hopID, is a retry of the request

@@ -11,11 +11,12 @@ type timeSpent struct {
 }
 
 // spent returns the request's timeSpent since the latest pause. It stays zero during a pause.
-func (a *Admission) spent() *timeSpent {
-	if opened := a.controller.Gate.OpenSince(); !opened.Equal(a.waits.spent.since) {
-		a.waits.spent = timeSpent{since: opened}
+func (w *Waits) spent() *timeSpent {
+	since := w.controller.Pauses.LastEnd()
+	if !since.Equal(w.used.since) {
+		w.used = timeSpent{since: since}
 	}
-	return &a.waits.spent
+	return &w.used
 }
 
 func (s *timeSpent) addStore(began time.Time) { s.store += s.elapsed(began) }

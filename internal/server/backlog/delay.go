@@ -37,8 +37,8 @@ func (d *Delay) Block(began time.Time) {
 	}
 }
 
-// Join adds a request for the key to q, and returns its ticket and the time at which it must stop waiting.
-func (d *Delay) Join(q *Queue) (_ *Ticket, deadline time.Time) {
+// Join adds a request for the key to q, and returns its Turn and the time at which it must stop waiting.
+func (d *Delay) Join(q *Queue) (_ *Turn, deadline time.Time) {
 	d.queuedSince = cmp.Or(d.queuedSince, time.Now())
 	d.since = cmp.Or(d.since, d.queuedSince)
 	limit := fixedWait

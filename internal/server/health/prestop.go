@@ -44,11 +44,11 @@ func (m *Monitor) preStop(w http.ResponseWriter, r *http.Request) {
 	// Require two quiet polls in a row, because a connection becomes idle only after its request
 	// has stopped counting as running.
 	for quiet := 0; quiet < 2 && task.Sleep(ctx, preStopPoll); {
-		if quiet++; m.options.Gate.InFlight() > 0 || m.options.Retiring() {
+		if quiet++; m.options.Pauses.InFlight() > 0 || m.options.Retiring() {
 			quiet = 0
 		}
 	}
-	switch running := m.options.Gate.InFlight(); {
+	switch running := m.options.Pauses.InFlight(); {
 	case r.Context().Err() != nil:
 		panic(http.ErrAbortHandler)
 	case ctx.Err() != nil && running > 0:

@@ -161,6 +161,9 @@ func (a *Account) Add(n int64) {
 	a.add(n)
 }
 
+// Shrink frees n bytes.
+func (a *Account) Shrink(n int64) { a.Add(-n) }
+
 func (a *Account) add(n int64) {
 	if a.client != nil {
 		a.bytes += n

@@ -52,7 +52,7 @@ func lifecycleMutants() []mutant {
 		},
 		{
 			name: "tries only once to record", store: "redis", want: forgotten,
-			file: "internal/proxy/execution.go", old: "e.persist(write)", new: "",
+			file: "internal/proxy/execution.go", old: "e.persist(write, leaseLost)", new: "",
 		},
 		{
 			name: "never rolls back a claim", store: "redis", want: rejectedWithoutCause,

@@ -30,16 +30,16 @@ func run(t *testing.T, test func(*fixture)) {
 	})
 }
 
-func (f *fixture) arrive(key driver.ID) *Admission {
-	a := f.read(1)
+func (f *fixture) arrive(key driver.ID) *Waits {
+	a := &f.read(1).Waits
 	a.Arrive(key)
 	return a
 }
 
 // delayed returns a request that the store has delayed for a second.
-func (f *fixture) delayed(key driver.ID) *Admission {
+func (f *fixture) delayed(key driver.ID) *Waits {
 	a := f.arrive(key)
-	a.StoreFailed()
+	a.noteStoreFailure()
 	time.Sleep(time.Second)
 	return a
 }
@@ -51,16 +51,16 @@ func (f *fixture) fillBacklog() {
 	}
 }
 
-func (f *fixture) wantObstacle(a *Admission, want Obstacle) {
+func (f *fixture) wantObstacle(a *Waits, want Obstacle) {
 	f.t.Helper()
 	if got := a.AdmitNewKey(); got != want {
 		f.t.Fatalf("got obstacle %q, want %q", got, want)
 	}
 }
 
-func (f *fixture) wantWaited(a *Admission, want time.Duration) {
+func (f *fixture) wantWaited(a *Waits, want time.Duration) {
 	f.t.Helper()
-	if got := a.Waited(); got != want {
+	if got := a.total; got != want {
 		f.t.Fatalf("waited for %v, want %v", got, want)
 	}
 }
@@ -71,14 +71,14 @@ func TestRetryIsDelayedUntilKeyIsForwarded(t *testing.T) {
 	run(t, func(f *fixture) {
 		first := f.delayed("a")
 		f.wantObstacle(f.arrive("a"), Backlog)
-		first.EndTurn(false)
+		first.BeginSend().End(false)
 		f.wantObstacle(f.arrive("a"), None)
 	})
 }
 
 func TestLateRetryIsNotDelayed(t *testing.T) {
 	run(t, func(f *fixture) {
-		f.delayed("a").Free()
+		f.delayed("a").end()
 		time.Sleep(f.OutageTimeout + time.Second)
 		f.wantObstacle(f.arrive("a"), None)
 	})
@@ -87,7 +87,7 @@ func TestLateRetryIsNotDelayed(t *testing.T) {
 func TestRetryGoesAheadAtTimeLimitOfFirstRequest(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.fillBacklog()
-		f.delayed("a").TryTurn()
+		f.delayed("a").joinBacklog()
 		time.Sleep(3 * time.Second)
 		retry := f.arrive("a")
 		wantReason(f.t, retry.Await(Backlog, time.Hour), "")
@@ -114,12 +114,12 @@ func TestClaimWaitsAsLongAsItWasLate(t *testing.T) {
 		a := f.arrive("a")
 		time.Sleep(claimJitter + time.Second) // a slow read before the claim
 		a.Claim(granted)
-		a.QueueLateClaim()
+		a.BeginSend()
 		f.wantWaited(a, time.Second)
 		f.wantObstacle(a, None)
 
 		a.CancelTurn()
-		a.QueueLateClaim() // a claim that a duplicate takes over doesn't pass through Admission.Claim
+		a.BeginSend() // a claim that a duplicate takes over doesn't pass through Waits.Claim
 		f.wantWaited(a, time.Second)
 	})
 }
@@ -129,18 +129,18 @@ func TestFailedDialDoesNotMakeNextClaimLate(t *testing.T) {
 		f.fillBacklog()
 		a, began := f.arrive("a"), time.Now()
 		time.Sleep(time.Second)
-		wantReason(f.t, a.NotSent(nil, began, io.EOF), "")
+		wantReason(f.t, a.BeginSend().NotSent(began, io.EOF), "")
 		a.Claim(granted)
-		a.QueueLateClaim()
+		a.BeginSend()
 		f.wantWaited(a, time.Second)
 	})
 }
 
 func failed() dedup.Decision { return dedup.StoreFailure(io.EOF) }
 
-func (f *fixture) wantClaimError(a *Admission, want error) {
+func (f *fixture) wantClaimError(a *Waits, want error) {
 	f.t.Helper()
-	if err := a.ClaimError(); !errors.Is(err, want) {
+	if err := a.claimError(); !errors.Is(err, want) {
 		f.t.Errorf("got error %v, want %v", err, want)
 	}
 }
@@ -178,8 +178,9 @@ func TestReplayDuringLongOutageNeedsOnlyRead(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.StoreDownFor = func() time.Duration { return time.Minute }
 		time.Sleep(time.Minute)
-		read := func() (dedup.Decision, bool) { return dedup.Decision{Replay: new(dedup.Replay)}, true }
-		if d := f.arrive("a").CallStore(read, func() dedup.Decision { return dedup.StoreFailure(io.EOF) }); d.Replay == nil {
+		read := func() dedup.Decision { return dedup.Decision{Replay: new(dedup.Replay)} }
+		claim := func() (dedup.Decision, Obstacle) { return failed(), None }
+		if d, _ := f.arrive("a").CallStore(read, claim); d.Replay == nil {
 			t.Errorf("got error %v, want the replay", d.Err())
 		}
 	})
@@ -188,7 +189,7 @@ func TestReplayDuringLongOutageNeedsOnlyRead(t *testing.T) {
 func TestOnlyTimeAfterPauseCountsForStore(t *testing.T) {
 	run(t, func(f *fixture) {
 		a := f.arrive("a")
-		resume, err := f.Gate.Pause(f.t.Context(), time.Hour, "test")
+		resume, err := f.Pauses.Pause(f.t.Context(), time.Hour, "test")
 		if err != nil {
 			f.t.Fatal(err)
 		}
@@ -224,14 +225,14 @@ func (f *fixture) probeWith(err error) {
 	})
 }
 
-func TestClearanceSkipsProbeUntilNextWait(t *testing.T) {
+func TestRequestSkipsProbeUntilNextWait(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.probeWith(nil)
 		a := f.arrive("a")
 		wantReason(f.t, a.Await(Upstream, time.Hour), "")
 		f.Outages.Failed(outage.Failure{Unknown: true})
 		f.wantObstacle(a, Backlog)
-		a.BeginWaiting(Backlog)()
+		a.begin(Backlog)()
 		f.wantObstacle(a, Upstream)
 	})
 }
@@ -252,7 +253,7 @@ func TestTrialGoesAheadUnlessPortIsClosed(t *testing.T) {
 		f.Outages.Failed(outage.Failure{Unknown: true})
 		a := f.arrive("a")
 		wantReason(f.t, a.Await(Upstream, time.Hour), "")
-		a.TryTurn()
+		a.joinBacklog()
 		f.wantObstacle(a, None)
 		f.Outages.ConnectFailed(upstream.Target{}, time.Now(), io.EOF)
 		f.wantObstacle(a, Upstream)
@@ -265,10 +266,10 @@ func TestFailedDialsUseUpTimeSinceLatestPause(t *testing.T) {
 		dial := func() *rejection.Rejection {
 			began := time.Now()
 			time.Sleep(3 * time.Second)
-			return a.NotSent(nil, began, io.EOF)
+			return a.BeginSend().NotSent(began, io.EOF)
 		}
 		wantReason(f.t, dial(), "")
-		resume, err := f.Gate.Pause(f.t.Context(), time.Hour, "test")
+		resume, err := f.Pauses.Pause(f.t.Context(), time.Hour, "test")
 		if err != nil {
 			f.t.Fatal(err)
 		}

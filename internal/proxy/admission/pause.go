@@ -1,0 +1,45 @@
+package admission
+
+import (
+	"time"
+
+	"idemproxy/internal/dedup/rejection"
+)
+
+// enterAfterPause waits for any pause to end. If it returns nil, the next pause waits for the request.
+func (w *Waits) enterAfterPause() *rejection.Rejection {
+	for !w.inFlight.Enter() {
+		if rej := w.awaitResume(nil); rej != nil {
+			w.giveUp(Pause)
+			return rej
+		}
+	}
+	return nil
+}
+
+// awaitResume waits until any pause ends or recheck fires. It returns a rejection if the client
+// disconnects, too many requests are waiting, or the proxy shuts down.
+func (w *Waits) awaitResume(recheck <-chan time.Time) *rejection.Rejection {
+	paused, client, serving := w.controller.Pauses.Current(), w.request.Context(), w.controller.Serving
+	if paused == nil {
+		return nil
+	}
+	end := w.begin(Pause)
+	if end == nil {
+		return Overloaded()
+	}
+	defer end()
+	select {
+	case <-paused.Done():
+	case <-recheck:
+	case <-client.Done():
+	case <-serving.Done():
+	}
+	switch {
+	case client.Err() != nil:
+		return Overloaded()
+	case serving.Err() != nil && paused.Err() == nil:
+		return shuttingDown()
+	}
+	return nil
+}

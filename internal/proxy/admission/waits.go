@@ -1,0 +1,212 @@
+package admission
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/metrics"
+	"idemproxy/internal/server/backlog"
+	"idemproxy/internal/server/limits"
+	"idemproxy/internal/server/pause"
+	"idemproxy/internal/store/driver"
+)
+
+// An Obstacle is something that a request waits for. Its value is the "reason" label of the wait metrics.
+// docs/operations/running.md lists the limit of each wait.
+type Obstacle string
+
+// The obstacles. AdmitNewKey returns the exported ones, and each of the others has its own Await method.
+const (
+	None      Obstacle = ""
+	Pause     Obstacle = metrics.WaitForPause     // an operator has paused the instance
+	Upstream  Obstacle = metrics.WaitForUpstream  // it accepts no connections, or fails its probe
+	Backlog   Obstacle = metrics.WaitForBacklog   // it is not yet the request's turn
+	store     Obstacle = metrics.WaitForStore     // a store call has failed
+	duplicate Obstacle = metrics.WaitForDuplicate // another request with the key is running
+	retry     Obstacle = metrics.WaitForRetry     // the proxy's own retry is not yet due
+)
+
+// Waits delays one request while an [Obstacle] is in its way, and enforces the time limits.
+//
+// A request with a key begins with Arrive. It then repeats a round: inside CallStore, it asks
+// AdmitNewKey, and calls Claim if nothing is in its way. If the round does not decide the request,
+// one of the Await methods follows. Those give up whatever a waiting request must not hold, so they
+// may be called in any order. A request that has its claim continues with BeginSend.
+type Waits struct {
+	controller *Controller
+	request    *http.Request
+	memory     *Memory
+	inFlight   pause.Request // makes a pause wait for the request
+
+	// These fields are only for the metrics and the log.
+	metrics *metrics.Route
+	results map[Obstacle]string // metrics.WaitResumed or WaitGaveUp; nil until the first wait
+	total   time.Duration
+
+	id    driver.ID
+	used  timeSpent // see spent
+	round round
+
+	storeFailed   bool // a store call has failed
+	isStoreWaiter bool // the request is one of the limited number that may wait for the store
+
+	delay        backlog.Delay
+	turn         *backlog.Turn // nil unless the request is in the backlog or has its turn
+	turnDeadline time.Time
+}
+
+// A round is the time between two waits. It holds what the request has learned since the last one,
+// which the next one makes out of date.
+type round struct {
+	began       time.Time     // the end of the latest wait, or else the request's arrival
+	skipsProbe  bool          // the request has just waited for one probe, and need not wait for the next
+	isTrial     bool          // the request may test a host that fails its probe; see package outage
+	claimLateBy time.Duration // positive if the claim was late; see Waits.Claim
+}
+
+func (w *Waits) beginRound() { w.round = round{began: time.Now()} }
+
+// Arrive notes that a request for the given key has been received in full, and returns the current time.
+func (w *Waits) Arrive(id driver.ID) time.Time {
+	w.id = id
+	w.delay = w.controller.delays.Get(string(id))
+	w.beginRound()
+	return w.round.began
+}
+
+// AdmitNewKey returns None if the request may claim a free key and be forwarded now. From then on, a
+// pause waits for it. Otherwise, AdmitNewKey returns Pause, Upstream, or Backlog, which the caller
+// passes to Await.
+func (w *Waits) AdmitNewKey() Obstacle {
+	upstreamNotReady := w.mustAwaitUpstream() // this may start a probe, even during a pause
+	if !w.inFlight.Enter() {
+		return Pause
+	}
+	if upstreamNotReady {
+		return Upstream
+	}
+	if w.needsTurn() {
+		return Backlog
+	}
+	return None
+}
+
+// Await waits until an obstacle from AdmitNewKey may be gone, or for at most recheck. It returns a rejection if
+// the request must give up.
+func (w *Waits) Await(o Obstacle, recheck time.Duration) (rej *rejection.Rejection) {
+	switch o {
+	case Pause:
+		w.markDelayed()
+		rej = w.awaitResume(time.After(recheck))
+	case Upstream:
+		w.markDelayed()
+		rej = w.awaitUpstream(recheck)
+	default:
+		rej = w.awaitTurn(recheck)
+	}
+	if rej != nil {
+		w.giveUp(o)
+	}
+	return rej
+}
+
+// AwaitOriginal runs wait, which waits for another request with the same key. If too many requests
+// are waiting, it returns false instead.
+func (w *Waits) AwaitOriginal(wait func()) bool {
+	end := w.begin(duplicate)
+	if end == nil {
+		return false
+	}
+	defer end()
+	wait()
+	return true
+}
+
+// begin is called before a request without a claim waits for o. It returns a function to call when the
+// wait is over, or nil if too many requests are waiting. A waiting request gives up its slot and its
+// turn, and delays no pause. It keeps its body, because it may still be executed.
+func (w *Waits) begin(o Obstacle) (end func()) {
+	w.inFlight.Leave()
+	if o != Backlog {
+		w.CancelTurn()
+	}
+	return w.beginWithClaim(o)
+}
+
+// beginWithClaim is like begin, for a request that keeps its claim. It keeps its turn too, and a
+// pause waits for it as if it were running.
+func (w *Waits) beginWithClaim(o Obstacle) (end func()) {
+	share := limits.ForUpstream
+	if o == duplicate {
+		share = limits.ForOriginal
+	}
+	retakeSlot := func() {}
+	if w.memory.bodyRead {
+		retakeSlot = w.memory.bodies.BeginWaiting(share)
+		if retakeSlot == nil {
+			return nil
+		}
+	}
+	stop := w.measure(o, time.Now())
+	return func() {
+		stop()
+		retakeSlot()
+		w.beginRound()
+	}
+}
+
+// end gives up what the request still holds, and adds its waits to the metrics. It is idempotent.
+func (w *Waits) end() {
+	w.inFlight.Leave()
+	w.CancelTurn()
+	w.shareDelay(w.controller.OutageTimeout)
+	w.delay = backlog.Delay{}
+	for o, result := range w.results {
+		w.metrics.Waited(string(o), result)
+	}
+	w.results = nil
+}
+
+// measure reports a wait for o in the log and the metrics, from the given time until stop is called.
+func (w *Waits) measure(o Obstacle, began time.Time) (stop func()) {
+	if o != duplicate { // package proxy counts a duplicate's wait, with more detailed result labels
+		if w.results == nil {
+			w.results = map[Obstacle]string{}
+		}
+		w.results[o] = metrics.WaitResumed
+	}
+	gauge := w.metrics.Waiting(string(o))
+	gauge.Inc()
+	return func() {
+		gauge.Dec()
+		w.total += time.Since(began)
+	}
+}
+
+// giveUp notes that the request's wait for o, if there was one, has failed.
+func (w *Waits) giveUp(o Obstacle) {
+	if w.results[o] != "" {
+		w.results[o] = metrics.WaitGaveUp
+	}
+}
+
+// sleep reports whether d has passed without a disconnect or a shutdown.
+func (w *Waits) sleep(d time.Duration) bool {
+	ctx, cancel := w.waitContext(d)
+	defer cancel()
+	<-ctx.Done()
+	return errors.Is(ctx.Err(), context.DeadlineExceeded)
+}
+
+// waitContext returns a context that is done after timeout, a disconnect of the client, or a shutdown.
+func (w *Waits) waitContext(timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(w.request.Context(), timeout)
+	stop := context.AfterFunc(w.controller.Serving, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
