@@ -38,7 +38,8 @@ Exit codes: 0 healthy, 1 unhealthy.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if target == "" {
 				var err error
-				if target, err = probeURL(&flags, ready); err != nil {
+				target, err = probeURL(&flags, ready)
+				if err != nil {
 					return err
 				}
 			}

@@ -47,7 +47,8 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 // extend adds the elements that environment variables name to every list of sections at or under path. As in
 // the file, such elements replace a list that a route has inherited from the "defaults" section.
 func (d *decoder) extend(value reflect.Value, path string) {
-	switch t := value.Type(); {
+	t := value.Type()
+	switch {
 	case isSections(t):
 		added := func(i int) (reflect.Value, bool) {
 			item, at := newElement(t.Elem(), d.rule), fmt.Sprintf("%s[%d]", path, i)

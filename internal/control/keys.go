@@ -93,7 +93,8 @@ func (s *Server) removeKey(r *http.Request) (any, error) {
 	}
 	ref := keyadmin.KeyRef{ID: id}
 	if since := r.URL.Query().Get("since"); since != "" {
-		if ref.Since, err = time.Parse(time.RFC3339, since); err != nil {
+		ref.Since, err = time.Parse(time.RFC3339, since)
+		if err != nil {
 			return nil, badRequest("since: must be an RFC 3339 timestamp; use the key's \"since\" field from GET /api/keys")
 		}
 	}
@@ -128,19 +129,22 @@ func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, e
 	}
 	for name, d := range map[string]*time.Duration{"older_than": &f.OlderThan, "since": &f.Since} {
 		if text := q.Get(name); text != "" {
-			if *d, err = setting.ParseDuration(text); err != nil || *d <= 0 {
+			*d, err = setting.ParseDuration(text)
+			if err != nil || *d <= 0 {
 				return f, "", 0, badRequest(name + ": must be a positive duration, such as 90m or 2d")
 			}
 		}
 	}
 	if q.Has("status") {
-		if f.Status, err = strconv.Atoi(q.Get("status")); err != nil || f.Status < 100 || f.Status > 999 {
+		f.Status, err = strconv.Atoi(q.Get("status"))
+		if err != nil || f.Status < 100 || f.Status > 999 {
 			return f, "", 0, badRequest("status: must be an HTTP status code, such as 404")
 		}
 	}
 	limit = defaultLimit
 	if text := q.Get("limit"); text != "" {
-		if limit, err = strconv.Atoi(text); err != nil || limit < 1 || limit > maxLimit {
+		limit, err = strconv.Atoi(text)
+		if err != nil || limit < 1 || limit > maxLimit {
 			return f, "", 0, badRequest(fmt.Sprintf("limit: must be between 1 and %d", maxLimit))
 		}
 	}

@@ -37,11 +37,13 @@ func (s *Server) beginPause(r *http.Request) (end func(), err error) {
 	}
 	limit := defaultPause
 	if text := r.URL.Query().Get("for"); text != "" {
-		if limit, err = time.ParseDuration(text); err != nil || limit <= 0 || limit > maxPause {
+		limit, err = time.ParseDuration(text)
+		if err != nil || limit <= 0 || limit > maxPause {
 			return nil, badRequest("for: must be a positive duration of at most 5m, such as 60s")
 		}
 	}
-	if end, err = s.Program.Pause(r.Context(), limit, s.actor(r)); err != nil {
+	end, err = s.Program.Pause(r.Context(), limit, s.actor(r))
+	if err != nil {
 		return nil, pauseError{err}
 	}
 	return end, nil

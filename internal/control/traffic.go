@@ -72,7 +72,8 @@ func (h *trafficHistory) after(ms int64) []sample {
 func (s *Server) traffic(r *http.Request) (_ any, err error) {
 	var after int64
 	if text := r.URL.Query().Get("after"); text != "" {
-		if after, err = strconv.ParseInt(text, 10, 64); err != nil {
+		after, err = strconv.ParseInt(text, 10, 64)
+		if err != nil {
 			return nil, badRequest(`after: must be the "end_ms" field of a sample`)
 		}
 	}

@@ -87,7 +87,8 @@ func (r *Record) decodeFields(b []byte, into *Fields) bool {
 	firsts := make([]string, 0, 8) // shared backing array; most names have a single value
 	for len(d.rest) > 0 && !d.failed {
 		var f field
-		switch code := d.number(); {
+		code := d.number()
+		switch {
 		case code == codeLiteral:
 			f = field{d.text(), d.text()}
 		case code == codeNoValue:
@@ -100,7 +101,8 @@ func (r *Record) decodeFields(b []byte, into *Fields) bool {
 		case code-codeCommon >= uint64(len(commonFields)):
 			return false
 		default:
-			if f = commonFields[code-codeCommon]; f.value == "" {
+			f = commonFields[code-codeCommon]
+			if f.value == "" {
 				f.value = d.text()
 			}
 		}

@@ -50,7 +50,8 @@ func partID(token driver.Token, n int) driver.ID {
 // StorePart stores part n of the response. It is idempotent.
 func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 	next := driver.Entry{State: driver.Recorded, Token: c.token, TTL: c.op.UndeliveredTTL + MaxRecordingTime, Data: part}
-	switch _, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), driver.Version{}, next); {
+	_, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), driver.Version{}, next)
+	switch {
 	case err != nil:
 		return fmt.Errorf("write response part: %w", err)
 	case !swapped:

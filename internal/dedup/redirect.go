@@ -165,7 +165,8 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *polic
 	case nextHop(root.ID, last) != id:
 		// No recorded redirect leads to op's target. However, a client can receive a redirect before it is recorded. If
 		// the last hop has no recorded response yet, op may turn out to be the next hop, so it must not get key_reuse.
-		switch state := l.stateOf(last); {
+		state := l.stateOf(last)
+		switch {
 		case state == driver.Recorded, record.Matches(op.Fingerprint):
 			return l.replayRedirect(ctx, op, root, record), nil
 		case state == driver.Claimed:
@@ -298,7 +299,8 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 // requireChallenge checks whether a request may follow a redirect that was recorded for other
 // credentials. It returns a rejection unless the upstream has since rejected those credentials.
 func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *rejection.Rejection {
-	switch challenge, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope)); {
+	challenge, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope))
+	switch {
 	case err != nil:
 		return StoreFailure(driver.Exists(err)).Rejection
 	case challenge.State == driver.Free:

@@ -91,7 +91,8 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 		case <-ctx.Done():
 			return InProgress(c.rule.Lease)
 		}
-		switch found, err := q.poll(ctx, c); {
+		found, err := q.poll(ctx, c)
+		switch {
 		case errors.Is(err, driver.ErrUnreadable), errors.Is(err, errChainChanged):
 			l.waiters.share(queueID, q, found, err)
 		case err != nil: // the store may recover before the wait times out, so keep polling
@@ -150,7 +151,8 @@ func (w *waiters) join(id driver.ID) *waitQueue {
 func (w *waiters) leave(id driver.ID, q *waitQueue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if q.length--; q.length == 0 && w.queues[id] == q {
+	q.length--
+	if q.length == 0 && w.queues[id] == q {
 		delete(w.queues, id)
 	}
 }

@@ -54,7 +54,8 @@ func (m *Metrics) Totals() (Totals, error) {
 					labelValue = label.GetValue()
 				}
 			}
-			switch name := family.GetName(); name {
+			name := family.GetName()
+			switch name {
 			case "idemproxy_store_duration_seconds":
 				totals.Store[labelValue] = Timing{}.plus(metric.GetHistogram())
 			case "idemproxy_unmatched_keys_total":

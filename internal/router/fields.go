@@ -209,7 +209,8 @@ func attributes(s, name string, cut func(string) (value, rest string)) iter.Seq[
 				continue
 			}
 			var value string
-			if value, s = cut(strings.TrimLeft(s, space)); !yield(value) {
+			value, s = cut(strings.TrimLeft(s, space))
+			if !yield(value) {
 				return
 			}
 		}

@@ -30,7 +30,8 @@ func (rs *Router) FormSearch(r *http.Request) (s FormSearch) {
 	if len(rs.forms) == 0 || r.ContentLength == 0 {
 		return s
 	}
-	switch media := strings.ToLower(r.Header.Get("Content-Type")); {
+	media := strings.ToLower(r.Header.Get("Content-Type"))
+	switch {
 	case strings.HasPrefix(media, "multipart/form-data"):
 		s.scan = rs.scanMultipart
 	// Rack treats a POST without a Content-Type as a form.
@@ -95,7 +96,8 @@ func lenientUnescape(s string) string {
 	b := []byte(strings.ReplaceAll(s, "+", " "))
 	n := 0
 	for i := 0; i < len(b); i, n = i+1, n+1 {
-		if b[n] = b[i]; b[i] == '%' && i+2 < len(b) {
+		b[n] = b[i]
+		if b[i] == '%' && i+2 < len(b) {
 			if _, err := hex.Decode(b[n:], b[i+1:i+3]); err == nil {
 				i += 2
 			}
@@ -129,7 +131,8 @@ func cutEmptyLine(s string) (before, after string, found bool) {
 		if s[i] != '\n' {
 			continue
 		}
-		if after, found = strings.CutPrefix(strings.TrimPrefix(s[i+1:], "\r"), "\n"); found {
+		after, found = strings.CutPrefix(strings.TrimPrefix(s[i+1:], "\r"), "\n")
+		if found {
 			return s[:i], after, true
 		}
 	}

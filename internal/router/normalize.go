@@ -38,7 +38,8 @@ func cleanPath(p string) string {
 // resolveDots resolves dot segments without merging slashes first, so /a//../b becomes /a/b. This
 // follows RFC 3986, section 5.2.4, and the URL class of browsers and Node.js.
 func resolveDots(p string) string {
-	if p = decodeDots(p); !strings.Contains(p, "/.") {
+	p = decodeDots(p)
+	if !strings.Contains(p, "/.") {
 		return p
 	}
 	kept := make([]byte, 0, len(p)+1)

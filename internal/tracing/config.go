@@ -53,7 +53,8 @@ func (c Config) parseEndpoint() (collector, error) {
 		endpoint = "grpc://" + endpoint
 	}
 	grpcSchemes := map[string]string{"grpc": "http://", "grpcs": "https://"}
-	switch u, err := url.Parse(endpoint); {
+	u, err := url.Parse(endpoint)
+	switch {
 	case err != nil:
 	case u.User != nil:
 		return collector{}, errors.New("must not contain a user name or password; use OTEL_EXPORTER_OTLP_HEADERS to authenticate to the collector")

@@ -42,7 +42,8 @@ func (h *http1) RoundTrip(req *http.Request) (*http.Response, error) {
 		if !errors.Is(err, ErrNotSent) {
 			return res, err
 		}
-		if req = rewind(req); req == nil {
+		req = rewind(req)
+		if req == nil {
 			return nil, err
 		}
 	}

@@ -57,7 +57,8 @@ func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 		c.abort()
 		inTime := retries == 0 || time.Since(start) < h.upstream.config.ConnectTimeout
 		if retry && req.Context().Err() == nil && inTime {
-			if out = rewind(out); out != nil {
+			out = rewind(out)
+			if out != nil {
 				time.Sleep(time.Duration(retries) * http2Backoff)
 				continue
 			}

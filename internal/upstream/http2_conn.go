@@ -102,7 +102,8 @@ func (h *http2) handshake(ctx context.Context, conn net.Conn) (*http.ClientConn,
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if c.Release(); err == nil && c.Reserve() != nil {
+	c.Release()
+	if err == nil && c.Reserve() != nil {
 		err = errors.New("upstream allows no streams on a new HTTP/2 connection")
 	}
 	return c, err
@@ -127,7 +128,8 @@ func (c *prefaceConn) Read(p []byte) (int, error) {
 	if !c.hasRead {
 		replaceSetting(p[:n], h2.SettingMaxFrameSize, maxFrameSize)
 	}
-	if c.hasRead = true; err != nil {
+	c.hasRead = true
+	if err != nil {
 		task.Signal(c.result, err)
 	}
 	return n, err

@@ -109,7 +109,8 @@ func (c *windowConn) endsWithStreamUpdate(p []byte) bool {
 			c.header = c.header[:0]
 		}
 		n := min(frameHeaderSize-len(c.header), len(p))
-		if c.header, p = append(c.header, p[:n]...), p[n:]; len(c.header) == frameHeaderSize {
+		c.header, p = append(c.header, p[:n]...), p[n:]
+		if len(c.header) == frameHeaderSize {
 			c.payload = int(binary.BigEndian.Uint32(c.header) >> 8)
 		}
 	}

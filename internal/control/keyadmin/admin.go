@@ -177,7 +177,8 @@ func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error)
 			continue
 		}
 		if code, skipped := errors.AsType[KeyError](err); skipped {
-			if done.Kept = append(done.Kept, SkippedKey{seen.ID, code}); len(r.Keys) > 1 {
+			done.Kept = append(done.Kept, SkippedKey{seen.ID, code})
+			if len(r.Keys) > 1 {
 				err = nil
 			}
 		}

@@ -37,7 +37,8 @@ type Action struct {
 
 // add includes a changed key in the action.
 func (a *Action) add(old KeyDetails) {
-	if a.Keys++; a.Keys == 1 {
+	a.Keys++
+	if a.Keys == 1 {
 		a.ID, a.State, a.Route = old.ID, old.State, old.Route
 		return
 	}
@@ -79,7 +80,8 @@ func (k Admin) appendAudit(ctx context.Context, a Action) error {
 	a.At, a.By = time.Now().UTC().Truncate(time.Millisecond), k.By
 	err := driver.Update(ctx, k.Store, auditID, auditTTL, func(old driver.Entry) ([]byte, error) {
 		actions := decodeActions(old.Data)
-		if a.Number = 1; len(actions) > 0 {
+		a.Number = 1
+		if len(actions) > 0 {
 			a.Number += actions[len(actions)-1].Number
 		}
 		return json.Marshal(append(actions[max(0, len(actions)+1-auditLength):], a))

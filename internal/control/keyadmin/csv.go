@@ -156,7 +156,8 @@ func readColumns(in *csv.Reader) ([]string, error) {
 func parseRow(cells map[string]string) (row Row, err error) {
 	cell := func(name string) string { return strings.TrimSpace(cells[name]) }
 	// A hash can start with a hyphen, which WriteCSV escapes. Some spreadsheets keep the apostrophe.
-	if row.Key.ID, err = ParseKeyHash(strings.TrimPrefix(cell("key_hash"), "'")); err != nil {
+	row.Key.ID, err = ParseKeyHash(strings.TrimPrefix(cell("key_hash"), "'"))
+	if err != nil {
 		return row, err
 	}
 	row.Outcome = Outcome(strings.NewReplacer(" ", "-", "_", "-").Replace(strings.ToLower(cell("outcome"))))
@@ -174,7 +175,8 @@ func parseRow(cells map[string]string) (row Row, err error) {
 		return row, errors.New("state: only keys that were exported as unknown can be resolved; clear the row's outcome")
 	}
 	// A zero time would match any version of the key.
-	if row.Key.Since, err = time.Parse(time.RFC3339, cell("since")); err != nil || row.Key.Since.IsZero() {
+	row.Key.Since, err = time.Parse(time.RFC3339, cell("since"))
+	if err != nil || row.Key.Since.IsZero() {
 		return row, errors.New("since: must be the exported timestamp, such as 2026-03-01T12:34:56.789Z; in a spreadsheet, import the column as text")
 	}
 	row.Key.Cause = new(cell("cause"))

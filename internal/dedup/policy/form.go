@@ -19,7 +19,8 @@ const maxFields = 10_000
 // ones. It returns false and writes nothing if the body is not a form or if parsers could disagree
 // about its contents.
 func (f *FingerprintRule) writeForm(h hash.Hash, req selector.Request) bool {
-	switch media, boundary := selector.FormType(req.Header); media {
+	media, boundary := selector.FormType(req.Header)
+	switch media {
 	case selector.TypeURLEncoded:
 		// A body with a quote or angle bracket is probably not a form, but JSON or XML sent with
 		// curl's default content type, application/x-www-form-urlencoded.

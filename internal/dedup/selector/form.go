@@ -77,14 +77,16 @@ func ParseMultipart(body []byte, boundary string) ([]FormPart, error) {
 			return parts, nil
 		}
 		var raw []byte
-		if rest, ok = bytes.CutPrefix(rest, []byte("\r\n")); ok {
+		rest, ok = bytes.CutPrefix(rest, []byte("\r\n"))
+		if ok {
 			raw, rest, ok = bytes.Cut(rest, delimiter)
 		}
 		header, content, complete := bytes.Cut(raw, []byte("\r\n\r\n"))
 		if !ok || !complete {
 			return nil, errMalformedForm
 		}
-		if parsed += len(header); parsed > maxParsed {
+		parsed += len(header)
+		if parsed > maxParsed {
 			return nil, errComplexForm
 		}
 		part, ok := parsePart(header, content)
@@ -115,7 +117,8 @@ func parsePart(header, content []byte) (p FormPart, ok bool) {
 		if err != nil || disposition != "form-data" {
 			return p, false
 		}
-		if p.Name, ok = params["name"]; !ok {
+		p.Name, ok = params["name"]
+		if !ok {
 			return p, false
 		}
 		_, p.IsFile = params["filename"]

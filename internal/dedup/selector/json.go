@@ -33,7 +33,8 @@ func TrimBOM(text []byte) []byte { return bytes.TrimPrefix(text, []byte("\ufeff"
 func tooDeep(text []byte) bool {
 	depth, quoted := 0, false
 	for i := 0; i < len(text) && depth <= maxJSONDepth; i++ {
-		switch c := text[i]; {
+		c := text[i]
+		switch {
 		case c == '"':
 			quoted = !quoted
 		case quoted && c == '\\':
@@ -107,7 +108,8 @@ func JSONEntries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
 				step = name.String()
 			}
 			var inner jsontext.Value
-			if inner, err = d.ReadValue(); err != nil || !yield(step, inner) {
+			inner, err = d.ReadValue()
+			if err != nil || !yield(step, inner) {
 				return
 			}
 		}

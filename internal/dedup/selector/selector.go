@@ -116,7 +116,8 @@ func (s Selector) Find(pattern string, req Request) Match {
 		return m.fromQuery([]byte(query), s.Query)
 	default:
 		m := Match{Kind: KindForm, Name: s.Form, Description: fmt.Sprintf("the form field %q", s.Form)}
-		switch media, boundary := FormType(req.Header); media {
+		media, boundary := FormType(req.Header)
+		switch media {
 		case TypeURLEncoded:
 			return m.fromQuery(req.Body, s.Form)
 		case TypeMultipart:
@@ -152,7 +153,8 @@ func (m Match) fromQuery(query []byte, name string) Match {
 		if plain, err := url.QueryUnescape(string(rawName)); err != nil || plain != name {
 			continue
 		}
-		if size += len(piece); size > maxParsed {
+		size += len(piece)
+		if size > maxParsed {
 			m.Ambiguous = true
 			return m
 		}
@@ -179,7 +181,8 @@ func (m Match) fromMultipart(body []byte, boundary, name string) Match {
 		if p.Name != name || p.IsFile {
 			continue
 		}
-		if size += len(p.Content); size > maxParsed {
+		size += len(p.Content)
+		if size > maxParsed {
 			m.Ambiguous = true
 			return m
 		}

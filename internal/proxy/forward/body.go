@@ -67,7 +67,8 @@ func (r *bodyReader) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := copy(p, r.rest)
-	if r.rest = r.rest[n:]; len(r.rest) == 0 {
+	r.rest = r.rest[n:]
+	if len(r.rest) == 0 {
 		r.rest = nil
 	}
 	return n, nil

@@ -76,7 +76,8 @@ func EffectiveStatus(status int, h http.Header) int {
 	if status != http.StatusOK || grpcStatus == "" {
 		return status
 	}
-	switch inner, _ := strconv.Atoi(h.Get(grpcHTTPStatusHeader)); {
+	inner, _ := strconv.Atoi(h.Get(grpcHTTPStatusHeader))
+	switch {
 	case grpcStatus == strconv.Itoa(int(codes.Unauthenticated)):
 		return http.StatusUnauthorized
 	case 400 <= inner && inner < 600:

@@ -82,7 +82,8 @@ func (s *Finder) Scan(chunk []byte) (offset int, found bool) {
 		if !ended {
 			continue
 		}
-		switch id, isID := parseID(line); {
+		id, isID := parseID(line)
+		switch {
 		case len(line) == 0 && s.matched:
 			if b == '\r' && bytes.HasPrefix(chunk[i+1:], []byte("\n")) {
 				i++
@@ -124,7 +125,8 @@ func (s *numberedStream) Read(p []byte) (int, error) {
 		s.number(p[:n])
 	}
 	n := copy(p, s.ready)
-	if s.ready = s.ready[n:]; len(s.ready) > 0 {
+	s.ready = s.ready[n:]
+	if len(s.ready) > 0 {
 		return n, nil
 	}
 	return n, s.err

@@ -94,7 +94,8 @@ func (w *Watcher) count(why reason) (due bool) {
 	seen := &w.seen[why]
 	seen.count++
 	seen.last = time.Now()
-	if due = seen.last.Sub(seen.logged) >= cmp.Or(texts[why].logInterval, logInterval); due {
+	due = seen.last.Sub(seen.logged) >= cmp.Or(texts[why].logInterval, logInterval)
+	if due {
 		seen.logged = seen.last
 	}
 	return due

@@ -79,7 +79,8 @@ func (c *DelayCache) Set(key string, d Delay, ttl time.Duration) {
 	if c.entries == nil {
 		c.entries = map[string]cachedDelay{}
 	}
-	if c.remove(key); len(c.entries) < maxDelays {
+	c.remove(key)
+	if len(c.entries) < maxDelays {
 		c.entries[key] = cachedDelay{d, time.AfterFunc(ttl, func() { c.Delete(key) })}
 	}
 }

@@ -24,7 +24,8 @@ func (m *Monitor) preStop(w http.ResponseWriter, r *http.Request) {
 	delay := defaultPreStopDelay
 	if query := r.URL.Query(); query.Has("delay") {
 		var err error
-		if delay, err = time.ParseDuration(query.Get("delay")); err != nil || delay < 0 || delay > maxPreStopDelay {
+		delay, err = time.ParseDuration(query.Get("delay"))
+		if err != nil || delay < 0 || delay > maxPreStopDelay {
 			writeLine(w, http.StatusBadRequest, "delay must be a duration between 0s and 5m, such as 5s")
 			return
 		}
@@ -44,11 +45,13 @@ func (m *Monitor) preStop(w http.ResponseWriter, r *http.Request) {
 	// Require two quiet polls in a row, because a connection becomes idle only after its request
 	// has stopped counting as running.
 	for quiet := 0; quiet < 2 && task.Sleep(ctx, preStopPoll); {
-		if quiet++; m.options.Pauses.InFlight() > 0 || m.options.Retiring() {
+		quiet++
+		if m.options.Pauses.InFlight() > 0 || m.options.Retiring() {
 			quiet = 0
 		}
 	}
-	switch running := m.options.Pauses.InFlight(); {
+	running := m.options.Pauses.InFlight()
+	switch {
 	case r.Context().Err() != nil:
 		panic(http.ErrAbortHandler)
 	case ctx.Err() != nil && running > 0:

@@ -274,7 +274,8 @@ func (l *Limits) reclaimForQueue() {
 	}
 	excess, next := l.reserved-l.bodyLimit(0), l.queue.Front()
 	for i := 0; next != nil && i < longQueue; i, next = i+1, next.Next() {
-		if excess += next.Value.(*waiter).n; !l.reclaimForBodies(excess, minStall) {
+		excess += next.Value.(*waiter).n
+		if !l.reclaimForBodies(excess, minStall) {
 			return
 		}
 	}
@@ -324,7 +325,8 @@ func (l *Limits) grant() {
 		if possible && l.reserved+w.n > l.bodyLimit(0) {
 			return
 		}
-		if w.granted = possible; possible {
+		w.granted = possible
+		if possible {
 			l.reserved += w.n
 		}
 		l.queue.Remove(elem)

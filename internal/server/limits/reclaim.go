@@ -46,7 +46,8 @@ type candidate struct {
 func (r *ranking) scan(accounts []*Account, now time.Duration) {
 	r.scanned, r.suspect, r.freeing, r.stalled = now, 0, 0, nil
 	for _, a := range accounts {
-		switch size, stall := r.size(a), a.stall(now); {
+		size, stall := r.size(a), a.stall(now)
+		switch {
 		case a.reclaimed != 0:
 			if now-a.reclaimed < patience { // after that, the memory belongs to an execution that continues
 				r.freeing += size

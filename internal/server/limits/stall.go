@@ -29,7 +29,8 @@ func (s *Stall) Begin() { s.since.Store(int64(clock() - s.waited)) }
 // End marks the end of a wait in which n bytes were transferred.
 func (s *Stall) End(n int) {
 	s.waited = clock() - time.Duration(s.since.Swap(0))
-	if s.moved += n; s.moved >= stallProgress {
+	s.moved += n
+	if s.moved >= stallProgress {
 		s.progress.Add(int64(s.moved / stallProgress))
 		s.waited, s.moved = 0, 0
 	}

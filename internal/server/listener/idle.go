@@ -151,7 +151,8 @@ func (c *trackedConn) sweep() {
 	if c.state == http.StateActive || c.sweeps >= idleSweeps {
 		return
 	}
-	if c.sweeps++; c.client().isWriting() {
+	c.sweeps++
+	if c.client().isWriting() {
 		c.sweeps = 0 // net/http reports HTTP/2 as idle before the last frames have been written
 	}
 	switch {

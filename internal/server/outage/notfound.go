@@ -33,7 +33,8 @@ func (p *pathHistory) check(status int, patience time.Duration) error {
 	if !p.existed || patience == 0 {
 		return nil
 	}
-	if p.missingSince = cmp.Or(p.missingSince, time.Now()); time.Since(p.missingSince) < patience {
+	p.missingSince = cmp.Or(p.missingSince, time.Now())
+	if time.Since(p.missingSince) < patience {
 		return errNotDeployed
 	}
 	return nil
@@ -42,7 +43,8 @@ func (p *pathHistory) check(status int, patience time.Duration) error {
 // sendProbe is like Options.Probe, but applies the rule about 404. It applies if the caller sets starting,
 // after a failure to connect, while the host is down, and while it is probed because another host is down.
 func (d *Detector) sendProbe(ctx context.Context, t upstream.Target, starting bool) (status int, err error) {
-	if status, err = d.options.Probe(ctx, t); err != nil {
+	status, err = d.options.Probe(ctx, t)
+	if err != nil {
 		return status, err
 	}
 	d.update(t.Host, func(h *host) {

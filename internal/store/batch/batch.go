@@ -229,7 +229,8 @@ func (b *Batcher[T]) take() (calls []*call[T], values []T) {
 	n, oldest := min(len(b.queue), MaxSize), time.Now().Add(-b.timeout.Duration/2)
 	calls, values = make([]*call[T], 0, n), make([]T, 0, n)
 	for _, c := range b.queue[:n] {
-		if c.sent = c.ctx.Err() == nil && c.queued.After(oldest); c.sent {
+		c.sent = c.ctx.Err() == nil && c.queued.After(oldest)
+		if c.sent {
 			calls, values = append(calls, c), append(values, c.value)
 		} else {
 			close(c.done)

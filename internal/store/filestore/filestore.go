@@ -84,7 +84,8 @@ func OpenReadOnly(c Config, timeout time.Duration) (*Store, error) {
 	s := &Store{config: c, timeout: timeout, start: time.Now()}
 	f := &file{committing: make(chan struct{}, 1)}
 	err := recoverPanics(func() (err error) {
-		if f.db, err = bbolt.Open(c.Path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockWait}); err != nil {
+		f.db, err = bbolt.Open(c.Path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockWait})
+		if err != nil {
 			return err
 		}
 		return f.loadIndex(c.Path, s.now())
@@ -122,7 +123,8 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 			return driver.Entry{}, false, err
 		}
 		now := s.now()
-		switch _, change := stored.Swap(now, expected, next); change {
+		_, change := stored.Swap(now, expected, next)
+		switch change {
 		case driver.Conflict:
 			return stored.Entry(id, now), false, nil
 		case driver.Repeated:
@@ -351,7 +353,8 @@ func (f *file) copyEntry(number uint64, buffer []byte) (copied *driver.Stored, s
 			if err != nil {
 				return err
 			}
-			if size = len(stored.Data); size < budget.LargeAllocation || size <= cap(buffer) {
+			size = len(stored.Data)
+			if size < budget.LargeAllocation || size <= cap(buffer) {
 				stored.Data = append(buffer, stored.Data...)
 				copied = stored
 			}

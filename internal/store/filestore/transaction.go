@@ -147,7 +147,8 @@ func (t *transaction) swap(sw *pendingSwap) bool {
 	var before *driver.Stored
 	if old.number != 0 && t.now < old.expiry {
 		var err error
-		if before, err = load(t.Tx, old.number); err != nil {
+		before, err = load(t.Tx, old.number)
+		if err != nil {
 			sw.fail(driver.NotApplied(err))
 			return true
 		}

@@ -47,7 +47,8 @@ func Watch(ctx context.Context, store driver.Store, report func(Loss), show func
 		}
 		err := driver.Update(ctx, store, incidentID, incidentTTL, func(e driver.Entry) ([]byte, error) {
 			stored := decodeIncident(e)
-			if incident = stored.with(unshared); incident == stored || !incident.Open() {
+			incident = stored.with(unshared)
+			if incident == stored || !incident.Open() {
 				return nil, nil
 			}
 			return json.Marshal(incident)
@@ -97,7 +98,8 @@ func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	// Confirm the loss with a write, which a lagging read-only replica rejects. The write keeps the
 	// old counter under a new token, so if its reply is lost, the next call finds the same loss.
 	token := driver.NewToken()
-	switch _, swapped, err = m.write(ctx, found.Version(), token, loss.Found, loss.From); {
+	_, swapped, err = m.write(ctx, found.Version(), token, loss.Found, loss.From)
+	switch {
 	case errors.Is(err, driver.ErrFull):
 		m.version = found.Version()
 		m.counter = loss.Found

@@ -83,7 +83,8 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 	for ; n < shards; n++ {
 		var examined int
 		page, examined = s.shards[n].list(page, filter)
-		if limit -= examined; limit <= 0 && n+1 < shards {
+		limit -= examined
+		if limit <= 0 && n+1 < shards {
 			return page, strconv.Itoa(n + 1), nil
 		}
 	}

@@ -43,7 +43,8 @@ func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent boo
 		sent, err := attempt(ctx)
 		if err == nil {
 			s.tableSeen.Store(true)
-			if sent, err = false, read(); !errors.Is(err, errRepeat) { // the attempt is not in doubt
+			sent, err = false, read()
+			if !errors.Is(err, errRepeat) { // the attempt is not in doubt
 				return err
 			}
 		}
@@ -110,7 +111,8 @@ const privilegeHint = "the user needs USAGE on the schema and SELECT, INSERT, UP
 // storeError converts a pgx error to one of the driver package's errors and adds a suggested fix if
 // one is known.
 func (s *Store) storeError(err error, maybeApplied bool) error {
-	switch state := sqlState(err); {
+	state := sqlState(err)
+	switch {
 	case maybeApplied:
 		return err
 	case s.ctx.Err() != nil:

@@ -128,7 +128,8 @@ func receive(conn *pgx.Conn, pipeline *pgconn.Pipeline, steps []step) error {
 			if scan := steps[i].scan; scan != nil && err == nil {
 				scanErr = cmp.Or(scanErr, scan(pgx.RowsFromResultReader(conn.TypeMap(), result)))
 			}
-			if i++; err == nil {
+			i++
+			if err == nil {
 				_, err = result.Close()
 			}
 		default:

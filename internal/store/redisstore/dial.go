@@ -120,7 +120,8 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	if d.optionalAuth && bytes.HasPrefix(reply, []byte("-WRONGPASS")) {
 		reply, err = roundTrip(conn, args[:2])
 	}
-	switch text := string(reply); {
+	text := string(reply)
+	switch {
 	case errors.Is(err, io.EOF):
 		return nil, fmt.Errorf("the server closed the connection after HELLO; proxies that do this, such as twemproxy, are not supported: %w", err)
 	case err != nil:

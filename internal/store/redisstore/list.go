@@ -26,7 +26,8 @@ func parseCursor(text string) (c cursor, err error) {
 	var position string
 	c.address, position, _ = strings.Cut(text, " ")
 	position, c.token, _ = strings.Cut(position, " ")
-	if c.position, err = strconv.ParseUint(position, 10, 64); err != nil && text != "" {
+	c.position, err = strconv.ParseUint(position, 10, 64)
+	if err != nil && text != "" {
 		return cursor{}, driver.ErrInvalidCursor
 	}
 	return c, nil

@@ -77,7 +77,8 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 	}
 	if isNewClaim(expected, next) {
 		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
-			if found, err = s.Get(ctx, id); err == nil && found.Version() != expected {
+			found, err = s.Get(ctx, id)
+			if err == nil && found.Version() != expected {
 				return found, false, nil // the ID is taken, so report a conflict even on an unsafe master
 			}
 			return driver.Entry{}, false, driver.NotApplied(cmp.Or(err, unsafe))
@@ -104,7 +105,8 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 
 // conflict finishes a swap whose script replied with an entry that does not have the expected version.
 func (s *Store) conflict(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry, reply any) (found driver.Entry, swapped bool, err error) {
-	if found, err = decode(id, reply); err == nil {
+	found, err = decode(id, reply)
+	if err == nil {
 		found, err = s.withData(ctx, id, found)
 	}
 	switch {

@@ -36,7 +36,8 @@ func (s *Store) probeReplicas(ctx context.Context, id driver.ID) (driver.Entry, 
 
 // confirm checks that Redis will not lose a change that was just written.
 func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
-	switch written := writtenVersion(expected, next); {
+	written := writtenVersion(expected, next)
+	switch {
 	case isNewClaim(expected, next):
 		return s.confirmClaim(ctx, id, expected, written)
 	case s.waitReplicas > 0 && strings.HasPrefix(string(id), driver.MarkerPrefix):

@@ -67,7 +67,8 @@ func (c *sentinelConn) Write(b []byte) (int, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
 		defer cancel()
 		var err error
-		if c.ready, err = c.dialer.login(ctx, c.Conn, c.addr); err != nil {
+		c.ready, err = c.dialer.login(ctx, c.Conn, c.addr)
+		if err != nil {
 			return 0, err
 		}
 	}

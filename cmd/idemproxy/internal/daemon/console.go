@@ -126,7 +126,8 @@ func (d *Daemon) printConfig(warnings []config.Diagnostic, guarantees []config.G
 
 // browsableURL returns a URL that reaches a listener from this machine, or the path of a Unix socket.
 func browsableURL(scheme string, addr net.Addr, path string) string {
-	switch tcp, ok := addr.(*net.TCPAddr); {
+	tcp, ok := addr.(*net.TCPAddr)
+	switch {
 	case !ok:
 		return addr.String()
 	case tcp.IP.IsUnspecified():
