@@ -42,16 +42,17 @@ func (b *bench) baselineTable(program string) string {
 		"\nShown to be slower: " + cmp.Or(strings.Join(slow, ", "), "none") + ".\n"
 }
 
-// A change is the median ratio of paired measurements and its 95% confidence interval. The bounds are 0
-// and infinity if there are fewer than six pairs.
+// A change is the median ratio of paired measurements and its 95% confidence interval. The bounds
+// are 0 and infinity if there are fewer than six pairs.
 type change struct{ median, low, high float64 }
 
-// compare returns the change from base to values. The interval comes from the sign test, which assumes
-// nothing about the distribution of the noise.
+// compare returns the change from base to values. The interval comes from the sign test, which
+// assumes nothing about the distribution of the noise.
 func compare(values, base []float64) change {
 	all := ratios(values, base)
 	n, c := len(all), change{median(all), 0, math.Inf(1)}
-	// exactly and atMost are the probabilities that k ratios, or up to k, lie below the true median.
+	// exactly and atMost are the probabilities that k ratios, or up to k, lie below the true
+	// median.
 	exactly := math.Pow(0.5, float64(n))
 	for k, atMost := 0, exactly; k < n/2 && atMost <= 0.025; k++ {
 		c.low, c.high = all[k], all[n-1-k]

@@ -53,7 +53,8 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 	if b.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-bench-"); err != nil {
 		return fmt.Errorf("create temporary directory: %w", err)
 	}
-	if err := os.Chmod(b.dir, 0o711); err != nil { // PostgreSQL runs as another user and needs access to its subdirectory
+	// PostgreSQL runs as another user and needs access to its subdirectory
+	if err := os.Chmod(b.dir, 0o711); err != nil {
 		return err
 	}
 	if b.self, err = os.Executable(); err != nil {
@@ -115,7 +116,8 @@ func (b *bench) measure(ctx context.Context) error {
 	return b.measureThroughput(ctx)
 }
 
-// measureThroughput runs each subject once per round. Round 0 is a short warm-up whose results are discarded.
+// measureThroughput runs each subject once per round. Round 0 is a short warm-up whose results are
+// discarded.
 func (b *bench) measureThroughput(ctx context.Context) error {
 	for round := range b.rounds + 1 {
 		d := b.time
@@ -143,8 +145,8 @@ func (b *bench) measureThroughput(ctx context.Context) error {
 	return nil
 }
 
-// order returns the subjects in a random order. A subject and its baselines run back to back, so that
-// they see the same background load, and are shuffled too.
+// order returns the subjects in a random order. A subject and its baselines run back to back, so
+// that they see the same background load, and are shuffled too.
 func (b *bench) order() (all []*subject) {
 	for _, i := range rand.Perm(len(b.subjects)) {
 		s := b.subjects[i]

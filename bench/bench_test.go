@@ -51,8 +51,9 @@ func TestBench(t *testing.T) {
 
 // checkStorage checks the bytes per key in Redis against the limit for each response.
 func checkStorage(t *testing.T, redis *subject) {
-	// Redis rounds a value up to its allocator's next size class, so a few more bytes can add a fifth.
-	// This test stores far fewer keys than the benchmark, and has measured up to 15 bytes more per key.
+	// Redis rounds a value up to its allocator's next size class, so a few more bytes can add a
+	// fifth. This test stores far fewer keys than the benchmark, and has measured up to 15 bytes
+	// more per key.
 	limits := map[*response]float64{minimal: 515, express: 700, rails: 900, payment: 1300, webhook: 270}
 	for _, r := range responses {
 		f := redis.footprints[r]
@@ -105,8 +106,8 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 		t.Fatal(err)
 	}
 	defer c.close()
-	// A background scan of the keys adds allocations, and on a busy machine it runs during most windows. The
-	// counter is also inexact, so use the second lowest of several averages.
+	// A background scan of the keys adds allocations, and on a busy machine it runs during most
+	// windows. The counter is also inexact, so use the second lowest of several averages.
 	const windows, n = 7, 1500
 	averages := make([]float64, windows)
 	for i := range averages {

@@ -131,7 +131,8 @@ func (c *client) readHead() (length int, err error) {
 	if len(line) < len("HTTP/1.1 201") {
 		return 0, fmt.Errorf("not a status line: %q", line)
 	}
-	c.status, _ = strconv.Atoi(string(line[9:12])) // an invalid status yields 0, which exchange rejects
+	// an invalid status yields 0, which exchange rejects
+	c.status, _ = strconv.Atoi(string(line[9:12]))
 	c.replayed, length = false, -1
 	for {
 		if line, err = c.reader.ReadSlice('\n'); err != nil {

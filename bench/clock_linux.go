@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A preciseTimer sleeps on a timerfd. In an idle process, time.Sleep wakes up to a millisecond late,
-// which is longer than most of the latencies that the benchmark measures.
+// A preciseTimer sleeps on a timerfd. In an idle process, time.Sleep wakes up to a millisecond
+// late, which is longer than most of the latencies that the benchmark measures.
 type preciseTimer struct {
 	*os.File
 	fd int
@@ -35,9 +35,11 @@ func (t *preciseTimer) sleepUntil(due time.Time) error {
 	return err
 }
 
-// cpuClock returns the CPU time of all threads of a process. It is more precise than /proc/PID/stat.
+// cpuClock returns the CPU time of all threads of a process. It is more precise than
+// /proc/PID/stat.
 func cpuClock(pid int) (time.Duration, error) {
 	var now unix.Timespec
-	err := unix.ClockGettime(int32(^pid<<3|2), &now) // the clock ID that clock_getcpuclockid(3) returns
+	// the clock ID that clock_getcpuclockid(3) returns
+	err := unix.ClockGettime(int32(^pid<<3|2), &now)
 	return time.Duration(now.Nano()), err
 }

@@ -74,8 +74,8 @@ func formatDuration(seconds float64) string {
 	return fmt.Sprintf("%.1f ms", seconds*1e3)
 }
 
-// percentile returns the pth percentile latency in seconds. It combines the latencies of all rounds,
-// so that GC pauses count even if they occur in only a few rounds.
+// percentile returns the pth percentile latency in seconds. It combines the latencies of all
+// rounds, so that GC pauses count even if they occur in only a few rounds.
 func (f *samples) percentile(p int) float64 {
 	slices.Sort(f.latencies)
 	return f.latencies[len(f.latencies)*p/100].Seconds()

@@ -21,10 +21,11 @@ const probePeriod = 2 * time.Second
 // A fleet measures many instances that share one store.
 type fleet struct {
 	*bench
-	onRedis, onPostgres int           // numbers of idle instances
-	loaded              int           // number of instances on PostgreSQL that then receive requests
-	lease               time.Duration // the route's lease
-	window              time.Duration // how long the instances settle or are observed
+	onRedis, onPostgres int // numbers of idle instances
+	// number of instances on PostgreSQL that then receive requests
+	loaded int
+	lease  time.Duration // the route's lease
+	window time.Duration // how long the instances settle or are observed
 
 	redis    redisResults
 	postgres postgresResults
@@ -34,7 +35,8 @@ func newFleet(b *bench) *fleet {
 	return &fleet{bench: b, onRedis: 100, onPostgres: 30, loaded: 10, lease: 30 * time.Second, window: 30 * time.Second}
 }
 
-// runFleet measures and reports the fleet. A run with other subjects skips it if a server is not installed.
+// runFleet measures and reports the fleet. A run with other subjects skips it if a server is not
+// installed.
 func (b *bench) runFleet(ctx context.Context) error {
 	for _, program := range []string{"redis-server", "initdb", "prometheus"} {
 		if _, err := testenv.FindProgram(program); errors.Is(err, exec.ErrNotFound) && len(b.subjects) > 0 {
@@ -131,7 +133,8 @@ func get(ctx context.Context, url string) (string, error) {
 	return string(body), err
 }
 
-// numberAfter returns the integer that follows the first occurrence of label in text, or 0 if there is none.
+// numberAfter returns the integer that follows the first occurrence of label in text, or 0 if there
+// is none.
 func numberAfter(text, label string) (n int) {
 	_, rest, _ := strings.Cut(text, label)
 	_, _ = fmt.Sscanf(rest, "%d", &n)

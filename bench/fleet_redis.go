@@ -81,7 +81,8 @@ func disableIndex(ctx context.Context, server *process) error {
 	return errors.Join(err1, err2)
 }
 
-// measureIndex measures the cost of a request on two servers that take turns. Only the first has an index.
+// measureIndex measures the cost of a request on two servers that take turns. Only the first has an
+// index.
 func (f *fleet) measureIndex(ctx context.Context) error {
 	var pair [2]*subject
 	for i, name := range []string{"with-index", "without-index"} {
@@ -92,7 +93,8 @@ func (f *fleet) measureIndex(ctx context.Context) error {
 		pair[i] = sidecars[0]
 		pair[i].servers = []*process{server}
 	}
-	_, err := redisDo(ctx, pair[1].server().addr, "ACL SETUSER default -scan") // background scans would count as the requests' cost
+	// background scans would count as the requests' cost
+	_, err := redisDo(ctx, pair[1].server().addr, "ACL SETUSER default -scan")
 	if err := errors.Join(err, disableIndex(ctx, pair[1].server())); err != nil {
 		return err
 	}
@@ -141,7 +143,8 @@ func (f *fleet) measureRedis(ctx context.Context) error {
 	return err
 }
 
-// preload fills the store with copies of one real record, which takes a fraction of the time of real requests.
+// preload fills the store with copies of one real record, which takes a fraction of the time of
+// real requests.
 func (f *fleet) preload(ctx context.Context, server *process, s *subject) error {
 	const batch = 1000
 	const script = `for i = tonumber(ARGV[1]), tonumber(ARGV[2]) - 1 do
@@ -236,7 +239,8 @@ func (f *fleet) startPrometheus(ctx context.Context, sidecars []*subject) (strin
 	return addr, f.track(start(ctx, dir, addr, nil, testenv.Listens(addr), program, "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address="+addr))
 }
 
-// measureCrash kills victim while the upstream executes its requests, and waits until observer reports all their keys.
+// measureCrash kills victim while the upstream executes its requests, and waits until observer
+// reports all their keys.
 func (f *fleet) measureCrash(ctx context.Context, victim, observer *subject) error {
 	before, err := executions(ctx, f.upstream)
 	if err != nil {

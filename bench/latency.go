@@ -42,7 +42,8 @@ func (b *bench) measureLatency(ctx context.Context) error {
 // coordinated omission.
 func (l load) pace(ctx context.Context, d time.Duration, send func(*client) error, f *samples) error {
 	return l.record(f, func() error {
-		arrivals := make(chan time.Time, d*pacedRate/time.Second) // holds all arrivals, so schedule never blocks
+		// holds all arrivals, so schedule never blocks
+		arrivals := make(chan time.Time, d*pacedRate/time.Second)
 		scheduled := make(chan error, 1)
 		go func() { scheduled <- schedule(arrivals) }()
 		err := l.each(func(c *client) error {

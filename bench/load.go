@@ -30,8 +30,8 @@ type load struct {
 	active []*client
 }
 
-// drive connects n of the subject's clients and calls run, which should take about d. It then checks
-// that the upstream executed exactly the requests that received a new response.
+// drive connects n of the subject's clients and calls run, which should take about d. It then
+// checks that the upstream executed exactly the requests that received a new response.
 func (b *bench) drive(ctx context.Context, s *subject, n int, d time.Duration, run func(load) error) error {
 	l := load{s, s.clients[:n]}
 	defer func() {

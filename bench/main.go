@@ -1,6 +1,6 @@
 // Command bench compares idemproxy with other reverse proxies in front of the same upstream. With
-// -write, it updates docs/concepts/performance.md, the chart on that page, and the table in README.md. See
-// docs/concepts/performance.md for the methodology.
+// -write, it updates docs/concepts/performance.md, the chart on that page, and the table in
+// README.md. See docs/concepts/performance.md for the methodology.
 //
 // The benchmark builds the real binary and treats it as a black box. Each round also verifies
 // status codes, replay headers, bodies, and the number of upstream executions. Any mismatch aborts

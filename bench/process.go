@@ -48,7 +48,8 @@ func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serv
 
 // stop interrupts the process and waits for it to exit, killing it after 10 seconds.
 func (p *process) stop() {
-	p.Stop(syscall.SIGINT, 10*time.Second) // not SIGTERM, which makes PostgreSQL wait for its clients to disconnect
+	// not SIGTERM, which makes PostgreSQL wait for its clients to disconnect
+	p.Stop(syscall.SIGINT, 10*time.Second)
 }
 
 // stat returns the fields of /proc/PID/stat that follow the command name.

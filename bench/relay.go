@@ -38,7 +38,8 @@ func relayConn(client net.Conn, target string) error {
 		return err
 	}
 	go func() {
-		// Hiding the connections' types avoids splice, which needs more system calls for small messages.
+		// Hiding the connections' types avoids splice, which needs more system calls for small
+		// messages.
 		_, _ = io.Copy(struct{ io.Writer }{server}, struct{ io.Reader }{client})
 		_ = server.Close()
 	}()

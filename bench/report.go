@@ -59,8 +59,8 @@ func (b *bench) report() error {
 	return errors.Join(replace(readme, "summary", excerpt(text["summary"])), os.WriteFile(chart, draw(b.subjects), 0o644))
 }
 
-// excerpt shortens the summary for the README. It keeps the baseline, the memory store, and the durable shared stores,
-// and drops the replays and the details of the load.
+// excerpt shortens the summary for the README. It keeps the baseline, the memory store, and the
+// durable shared stores, and drops the replays and the details of the load.
 func excerpt(summary string) string {
 	summary = regexp.MustCompile(`(?m)^\| idemproxy, (unguarded|file|Redis) \|.*\n|^Latency is measured .*?\. `).ReplaceAllString(summary, "")
 	return regexp.MustCompile(`(?m) \|[^|\n]*\|$`).ReplaceAllString(summary, " |")

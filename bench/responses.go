@@ -62,7 +62,8 @@ func expressResponse(h http.Header, _ int64) string {
 	return body
 }
 
-// railsResponse has the default headers of Rails 7.1 in production, and the Location of a scaffolded controller.
+// railsResponse has the default headers of Rails 7.1 in production, and the Location of a
+// scaffolded controller.
 func railsResponse(h http.Header, _ int64) string {
 	id, now := "pay_"+randomID(24), timestamp()
 	h.Set("X-Frame-Options", "SAMEORIGIN")

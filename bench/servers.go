@@ -32,7 +32,8 @@ func newUpstream() http.Handler {
 	})
 	mux.HandleFunc("POST /", func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.RawQuery == hangQuery {
-			_, _ = io.Copy(io.Discard, r.Body) // the server notices a disconnect only after the body
+			// the server notices a disconnect only after the body
+			_, _ = io.Copy(io.Discard, r.Body)
 			executions.Add(1)
 			<-r.Context().Done()
 			return

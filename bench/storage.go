@@ -15,7 +15,8 @@ import (
 
 // The numbers of keys from which the storage per key is computed.
 const (
-	serverSample = 12_500 // fills three quarters of Redis's hash tables, which is their average load
+	// fills three quarters of Redis's hash tables, which is their average load
+	serverSample = 12_500
 	fileSample   = 50_000 // the file grows in large steps
 )
 
@@ -51,7 +52,8 @@ func (b *bench) measureStorage(ctx context.Context, s *subject) (err error) {
 	return err
 }
 
-// measureCopy measures a footprint in a temporary copy of s, whose store is empty and has a long TTL.
+// measureCopy measures a footprint in a temporary copy of s, whose store is empty and has a long
+// TTL.
 func (b *bench) measureCopy(ctx context.Context, s *subject, r *response, keys int) (footprint, error) {
 	sample := &subject{
 		name: s.name + "-size-" + r.query, path: s.path, store: s.store, setup: s.setup, program: s.program, size: s.size,
@@ -67,7 +69,8 @@ func (b *bench) measureCopy(ctx context.Context, s *subject, r *response, keys i
 	return b.measureGrowth(ctx, sample, r)
 }
 
-// measureGrowth preloads the subject's store with responses of kind r and computes its growth per key.
+// measureGrowth preloads the subject's store with responses of kind r and computes its growth per
+// key.
 func (b *bench) measureGrowth(ctx context.Context, s *subject, r *response) (footprint, error) {
 	before, err := s.size.read(ctx, s)
 	if err != nil {
@@ -98,15 +101,17 @@ func fileSize(_ context.Context, s *subject) (float64, error) {
 	return float64(info.Size()), nil
 }
 
-// redisSize leaves out the buffers for clients and the append-only file, which don't grow with the keys.
+// redisSize leaves out the buffers for clients and the append-only file, which don't grow with the
+// keys.
 func redisSize(ctx context.Context, s *subject) (float64, error) {
 	client := redis.NewClient(&redis.Options{Addr: s.server().addr, Protocol: 2, MaxRetries: -1})
 	defer client.Close()
-	// Redis reports the size of client buffers with a delay, so free them instead. The transaction keeps
-	// the proxy from reconnecting before the measurement.
+	// Redis reports the size of client buffers with a delay, so free them instead. The transaction
+	// keeps the proxy from reconnecting before the measurement.
 	tx := client.TxPipeline()
 	tx.ClientKillByFilter(ctx, "TYPE", "normal")
-	tx.ConfigResetStat(ctx) // frees the latency histogram of 24 KiB that the first use of each command allocates
+	// frees the latency histogram of 24 KiB that the first use of each command allocates
+	tx.ConfigResetStat(ctx)
 	reply := tx.Info(ctx, "memory")
 	if _, err := tx.Exec(ctx); err != nil {
 		return 0, err

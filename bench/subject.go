@@ -48,8 +48,9 @@ type subject struct {
 	admin   string     // idemproxy's admin address, which serves metrics
 	clients []*client
 
-	idle              float64 // resident memory before the first round, in MiB
-	first             samples // measurements of initial requests (not retries), which the upstream executes
+	idle float64 // resident memory before the first round, in MiB
+	// measurements of initial requests (not retries), which the upstream executes
+	first             samples
 	retry             samples
 	floor             samples // initial requests from floorClients clients
 	paced             samples // initial requests at pacedRate
@@ -181,7 +182,8 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 	}
 	store := cmp.Or(s.store, "type: memory, memory: {max_entries: 5000000, max_bytes: 8GiB}")
 	if !s.remote {
-		store += ", timeout: 10s" // a slow disk should show up as latency instead of aborting the run
+		// a slow disk should show up as latency instead of aborting the run
+		store += ", timeout: 10s"
 	}
 	text := fill(strings.Replace(string(config), "STORE", store, 1))
 	if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600); err != nil {

@@ -68,12 +68,15 @@ type cell struct {
 	serviceAddr, upstreamAddr string
 	proxyAddr, storeAddr      string
 	service, gateway, proxy   *testenv.Process
-	socket                    *os.File // the subject's listener, if the fault needs one that outlives it
-	store                     *testenv.Redis
-	storeLink, clientLink     *testenv.Shim // from idemproxy to its store, and from the client to the subject
-	tap                       *testenv.Shim // behind clientLink, where it sees the responses that are dropped
-	client                    *client
-	responses                 responseLog
+	// the subject's listener, if the fault needs one that outlives it
+	socket *os.File
+	store  *testenv.Redis
+	// from idemproxy to its store, and from the client to the subject
+	storeLink, clientLink *testenv.Shim
+	// behind clientLink, where it sees the responses that are dropped
+	tap       *testenv.Shim
+	client    *client
+	responses responseLog
 
 	operations []operation // by number
 	crashes    []span      // from each SIGKILL to the exit of the process
@@ -106,7 +109,8 @@ func (c *cell) start(ctx context.Context) (err error) {
 		addr = c.clientLink.Addr()
 	}
 	c.client = &client{library: c.library, addr: addr, timeout: defaultTimeout, transport: &http.Transport{}, responses: &c.responses}
-	// This payment is not counted. It also gives a resend route its evidence that the service deduplicates.
+	// This payment is not counted. It also gives a resend route its evidence that the service
+	// deduplicates.
 	if !c.client.payAgain(ctx, -1, false, patience) {
 		return fmt.Errorf("make a first payment:%s", c.client.pay(ctx, -1, false).history())
 	}
@@ -148,7 +152,9 @@ func (c *cell) startServers() (addr string, err error) {
 
 func (c *cell) startStore() (err error) {
 	fsync := "always"
-	if c.short { // A busy disk would add a store outage to the row's fault. The keys still survive a restart of Redis.
+	// A busy disk would add a store outage to the row's fault. The keys still survive a restart of
+	// Redis.
+	if c.short {
 		fsync = "no"
 	}
 	if c.store, err = testenv.LaunchRedis("--appendonly", "yes", "--appendfsync", fsync); err != nil {
@@ -186,8 +192,8 @@ func (c *cell) startSubject() (err error) {
 	return err
 }
 
-// startProxy starts p at addr, in front of upstream. If socket is not nil, p inherits it instead of listening.
-// It may return a process together with an error.
+// startProxy starts p at addr, in front of upstream. If socket is not nil, p inherits it instead of
+// listening. It may return a process together with an error.
 func (c *cell) startProxy(p *proxy, addr, upstream string, socket *os.File) (*testenv.Process, error) {
 	program, err := p.path()
 	if err != nil {
@@ -244,7 +250,8 @@ func (c *cell) stop() {
 	_ = os.RemoveAll(c.dir)
 }
 
-// restart signals p, and calls start once p has exited and the downtime has passed since the signal.
+// restart signals p, and calls start once p has exited and the downtime has passed since the
+// signal.
 func (c *cell) restart(ctx context.Context, p *testenv.Process, signal syscall.Signal, downtime time.Duration, start func() error) error {
 	signaled := time.Now()
 	p.Stop(signal, patience)
@@ -278,7 +285,8 @@ func (c *cell) load(ctx context.Context, began time.Time, n int) {
 	}
 }
 
-// startOf returns when a payment is due. The rate is constant, unless each round begins with a spike.
+// startOf returns when a payment is due. The rate is constant, unless each round begins with a
+// spike.
 func (c *cell) startOf(number int) time.Duration {
 	if !c.fault.spikes {
 		return time.Duration(number) * interval
@@ -297,9 +305,10 @@ func (c *cell) startOf(number int) time.Duration {
 
 func (c *cell) slow(number int) bool { return c.fault.slowRequests && number%oneIn == 0 }
 
-// retryLater repeats every operation behind idemproxy with its key, so that a forgotten key shows as a duplicate
-// or as a different response. An operation that a crash interrupted stays in progress until its lease expires.
-// Unless awaitLease is true, such an operation is repeated only once.
+// retryLater repeats every operation behind idemproxy with its key, so that a forgotten key shows
+// as a duplicate or as a different response. An operation that a crash interrupted stays in
+// progress until its lease expires. Unless awaitLease is true, such an operation is repeated only
+// once.
 func (c *cell) retryLater(ctx context.Context, awaitLease bool) {
 	if c.subject.proxy != idemproxy {
 		return

@@ -15,7 +15,8 @@ import (
 	"time"
 )
 
-// defaultTimeout is the timeout of stripe-go's own HTTP client, which the client replaces to record attempts.
+// defaultTimeout is the timeout of stripe-go's own HTTP client, which the client replaces to record
+// attempts.
 const defaultTimeout = 80 * time.Second
 
 // An attempt is one request, as the client saw it.
@@ -111,7 +112,8 @@ func (b *observedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// A responseLog collects the distinct successful responses of each operation. It is safe for concurrent use.
+// A responseLog collects the distinct successful responses of each operation. It is safe for
+// concurrent use.
 type responseLog struct {
 	mu       sync.Mutex
 	byNumber map[int][]string
@@ -128,7 +130,8 @@ func (l *responseLog) add(number, status int, body []byte) {
 	}
 }
 
-// addRaw is a shim's OnReply callback. It adds the response in data, unless that response is incomplete.
+// addRaw is a shim's OnReply callback. It adds the response in data, unless that response is
+// incomplete.
 func (l *responseLog) addRaw(data []byte) (relay bool) {
 	if res, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(data)), nil); err == nil {
 		var payment struct{ Number int }
@@ -139,7 +142,8 @@ func (l *responseLog) addRaw(data []byte) (relay bool) {
 	return true
 }
 
-// get returns the status and body of an operation's distinct responses, in the order of their arrival.
+// get returns the status and body of an operation's distinct responses, in the order of their
+// arrival.
 func (l *responseLog) get(number int) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

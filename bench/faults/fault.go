@@ -15,12 +15,15 @@ import (
 const (
 	rate     = 20 // operations per second
 	interval = time.Second / rate
-	leadTime = time.Second  // before the first round
-	maxLag   = 4 * interval // after a longer stall, the client continues at its usual rate instead of catching up
+	leadTime = time.Second // before the first round
+	// after a longer stall, the client continues at its usual rate instead of catching up
+	maxLag = 4 * interval
 
-	serviceDowntime  = 2 * time.Second
-	slowStart        = time.Second     // for which a service that starts slowly listens before it works
-	restartDelay     = time.Second     // RestartSec of the systemd unit, which waits only after a crash
+	serviceDowntime = 2 * time.Second
+	// for which a service that starts slowly listens before it works
+	slowStart = time.Second
+	// RestartSec of the systemd unit, which waits only after a crash
+	restartDelay     = time.Second
 	databaseDowntime = 3 * time.Second // also of the store
 	storeSlowness    = 3 * time.Second
 	storeDelay       = 700 * time.Millisecond
@@ -31,9 +34,11 @@ const (
 
 // A fault is a row of the table.
 type fault struct {
-	title  string
-	inject func(context.Context, *row) error // causes and ends one outage; nil if the fault affects single requests
-	remedy string                            // a setting under upstream, with which idemproxy must lose nothing
+	title string
+	// causes and ends one outage; nil if the fault affects single requests
+	inject func(context.Context, *row) error
+	// a setting under upstream, with which idemproxy must lose nothing
+	remedy string
 
 	needsRemedy    bool // the row shows how many operations the default settings lose
 	spikes         bool
@@ -42,9 +47,11 @@ type fault struct {
 	slowsStore     bool
 	behindNginx    bool // nginx runs between the subject and the service
 	ownDatabase    bool // the fault would disturb other rows on a shared server
-	socket         bool // the subject's port stays open while the subject is down, as with idemproxy.socket
-	brief          bool // the outage may fall between two operations, or be hidden by Go's HTTP transport
-	failsClosed    bool // the fault is in idemproxy or its store, so a later retry must succeed
+	// the subject's port stays open while the subject is down, as with idemproxy.socket
+	socket bool
+	// the outage may fall between two operations, or be hidden by Go's HTTP transport
+	brief       bool
+	failsClosed bool // the fault is in idemproxy or its store, so a later retry must succeed
 }
 
 var faults = []fault{
@@ -173,7 +180,8 @@ func (r *row) run(ctx context.Context, rounds int, period time.Duration) (outage
 		return nil, nil
 	}
 	for round := range rounds {
-		offset := leadTime + time.Duration(round)*period + rand.N(time.Second) // at a random point in the life of a request
+		// at a random point in the life of a request
+		offset := leadTime + time.Duration(round)*period + rand.N(time.Second)
 		if !sleep(ctx, time.Until(began.Add(offset))) {
 			return nil, ctx.Err()
 		}

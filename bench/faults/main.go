@@ -1,10 +1,11 @@
-// Command faults counts the operations of a retrying client that are duplicated or fail when something breaks,
-// with no proxy, behind Caddy, and behind idemproxy. With -write, it updates the tables in README.md and in
-// docs/concepts/guarantees.md, which also describes the method.
+// Command faults counts the operations of a retrying client that are duplicated or fail when
+// something breaks, with no proxy, behind Caddy, and behind idemproxy. With -write, it updates the
+// tables in README.md and in docs/concepts/guarantees.md, which also describes the method.
 //
-// It exits with status 1, and writes nothing, if idemproxy duplicates an operation, does not repeat a successful
-// response, or misses the target by more than publishedMisses allows. With -short, which must pass on a busy
-// machine, an operation may miss the target if a later retry succeeds. See also lossLimit.
+// It exits with status 1, and writes nothing, if idemproxy duplicates an operation, does not repeat
+// a successful response, or misses the target by more than publishedMisses allows. With -short,
+// which must pass on a busy machine, an operation may miss the target if a later retry succeeds.
+// See also lossLimit.
 package main
 
 import (

@@ -29,13 +29,15 @@ func newWorker() *worker {
 // A workerConn is a connection and its worker.
 type workerConn struct {
 	*worker
-	keepOpen func() bool // keeps the worker's exit from closing the connection; nil until it has been idle
+	// keeps the worker's exit from closing the connection; nil until it has been idle
+	keepOpen func() bool
 }
 
 type workerConnKey struct{}
 
-// reloadOnSIGHUP makes server replace its worker as threaded gunicorn does. The port stays open. The old worker finishes
-// its requests, but reads no further ones from its keep-alive connections, and closes those when it exits.
+// reloadOnSIGHUP makes server replace its worker as threaded gunicorn does. The port stays open.
+// The old worker finishes its requests, but reads no further ones from its keep-alive connections,
+// and closes those when it exits.
 func reloadOnSIGHUP(server *http.Server) {
 	var current atomic.Pointer[worker]
 	current.Store(newWorker())

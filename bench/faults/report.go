@@ -17,7 +17,8 @@ const (
 	end        = "<!-- end of generated text -->\n"
 )
 
-// report prints the results and returns their violations. It writes the tables only if there are none.
+// report prints the results and returns their violations. It writes the tables only if there are
+// none.
 func report(tables []*table, o options) error {
 	var errs []error
 	text := fmt.Sprintf("Outages in each cell: %d.", o.rounds)
@@ -51,7 +52,8 @@ func firstWord(program string, args ...string) string {
 	return "unknown"
 }
 
-// counts formats the duplicated and failed operations of the given subjects, with or without the socket's rows.
+// counts formats the duplicated and failed operations of the given subjects, with or without the
+// socket's rows.
 func (t *table) counts(socket bool, subjects ...subject) string {
 	titles := []string{"Fault"}
 	for _, s := range subjects {
@@ -74,7 +76,8 @@ func (t *table) counts(socket bool, subjects ...subject) string {
 	return text
 }
 
-// failures formats each cell in which idemproxy duplicated or failed an operation, and compares it with the target.
+// failures formats each cell in which idemproxy duplicated or failed an operation, and compares it
+// with the target.
 func failures(tables []*table) string {
 	text := header("Library", "Fault", "Policy", "Failed", "In flight", "Failed again later", "Of those, committed", "Target")
 	for _, t := range tables {

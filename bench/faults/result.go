@@ -36,7 +36,8 @@ type result struct {
 func (c *cell) count(commits map[int]int, outages []time.Time) result {
 	r := result{fault: c.fault, subject: c.subject, operations: len(c.operations), failures: map[int]bool{}, reasons: map[string]int{}}
 	var first []span
-	if !c.fault.failsClosed && !c.fault.needsRemedy { // there, the proxy itself causes the first error
+	// there, the proxy itself causes the first error
+	if !c.fault.failsClosed && !c.fault.needsRemedy {
 		first = firstErrors(c.operations, outages)
 	}
 	var differed bool
@@ -48,8 +49,8 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 		if o.err != nil {
 			r.failed++
 			r.reasons[o.reason()]++
-			// A request that was still waiting in the proxy at the first error doesn't count as in flight.
-			// Such a request was never forwarded, so its response is not final.
+			// A request that was still waiting in the proxy at the first error doesn't count as in
+			// flight. Such a request was never forwarded, so its response is not final.
 			if r.failures[number] = o.inFlight(c.crashes) || o.final() && o.inFlight(first); r.failures[number] {
 				r.inFlight++
 			}
@@ -116,8 +117,8 @@ func (c *cell) violation(o operation, commits int, responses []string) string {
 	}
 }
 
-// firstErrors returns when the first error of each outage reached the client, if any did while the service
-// was down. A later error would make the whole backlog count as in flight.
+// firstErrors returns when the first error of each outage reached the client, if any did while the
+// service was down. A later error would make the whole backlog count as in flight.
 func firstErrors(operations []operation, outages []time.Time) (first []span) {
 	var all []time.Time
 	for _, o := range operations {

@@ -17,14 +17,16 @@ import (
 
 const paymentsPath = "/v1/payments"
 
-// The service's capacity is ample for the client's rate, but not for the backlog of an outage all at once.
+// The service's capacity is ample for the client's rate, but not for the backlog of an outage all
+// at once.
 const (
 	workers     = 8
 	queueLength = 24
 	workTime    = 75 * time.Millisecond // of an average payment
 )
 
-// In the rows with spikes, a payment occupies its worker for longer, so that a spike doesn't overload the machine.
+// In the rows with spikes, a payment occupies its worker for longer, so that a spike doesn't
+// overload the machine.
 const (
 	spikeWorkTime = 4 * workTime
 	spikeInterval = spikeWorkTime / workers / 4 // four times the capacity
@@ -38,8 +40,8 @@ type service struct {
 	delayed      sync.Map // the numbers of the slow payments that have had their delay
 }
 
-// serve runs the service until ctx is done, and then finishes the requests in flight.
-// For the duration of warmUp, the service listens but does not work yet. For occupancy, see limitCapacity.
+// serve runs the service until ctx is done, and then finishes the requests in flight. For the
+// duration of warmUp, the service listens but does not work yet. For occupancy, see limitCapacity.
 func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bool, warmUp, occupancy time.Duration) error {
 	db, err := pgxpool.New(context.WithoutCancel(ctx), databaseURL)
 	if err != nil {
@@ -65,8 +67,9 @@ func serve(ctx context.Context, addr, databaseURL, table string, deduplicates bo
 	}
 }
 
-// limitCapacity makes each request wait for a worker, and responds with 503 if the queue is full. A request
-// occupies its worker for a fixed time, so that a database that stalls on a busy machine does not reduce the capacity.
+// limitCapacity makes each request wait for a worker, and responds with 503 if the queue is full. A
+// request occupies its worker for a fixed time, so that a database that stalls on a busy machine
+// does not reduce the capacity.
 func limitCapacity(occupancy time.Duration, next http.HandlerFunc) http.HandlerFunc {
 	admitted, running := make(chan struct{}, workers+queueLength), make(chan struct{}, workers)
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -98,8 +101,9 @@ func (s *service) health(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// pay takes 50 to 100 ms and commits halfway, even if the client has disconnected. A payment takes the
-// same time in every cell. A slow payment is slow only once, so a retry that is executed succeeds.
+// pay takes 50 to 100 ms and commits halfway, even if the client has disconnected. A payment takes
+// the same time in every cell. A slow payment is slow only once, so a retry that is executed
+// succeeds.
 func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 	number, err := strconv.Atoi(r.PostFormValue("number"))
 	if err != nil {

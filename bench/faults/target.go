@@ -20,13 +20,15 @@ var publishedMisses = map[position]int{
 	{stripeGo, "`kill -9` of the proxy", resending}: 2,
 }
 
-// lossLimit is the number of operations per outage that may fail permanently although they were not in flight.
-// The limit is half a second of traffic, which gives the proxy time to detect an outage on a busy machine. An
-// undetected outage lasts at least two seconds, so it exceeds the limit. The limit also applies with -short.
-// If the fault is in the proxy or its store, the limit is zero; see cell.violation.
+// lossLimit is the number of operations per outage that may fail permanently although they were not
+// in flight. The limit is half a second of traffic, which gives the proxy time to detect an outage
+// on a busy machine. An undetected outage lasts at least two seconds, so it exceeds the limit. The
+// limit also applies with -short. If the fault is in the proxy or its store, the limit is zero; see
+// cell.violation.
 const lossLimit = rate / 2
 
-// check returns the violations in t, and an error for each cell in which idemproxy failed too many operations.
+// check returns the violations in t, and an error for each cell in which idemproxy failed too many
+// operations.
 func (t *table) check(o options) error {
 	var errs []error
 	for _, results := range t.results {
@@ -55,8 +57,8 @@ func (t *table) check(o options) error {
 	return errors.Join(errs...)
 }
 
-// misses counts the failed operations that were not in flight, and that succeeded in baseline, the cell
-// without a proxy. The cells of a row start the same operations at the same times.
+// misses counts the failed operations that were not in flight, and that succeeded in baseline, the
+// cell without a proxy. The cells of a row start the same operations at the same times.
 func (r result) misses(baseline result) (n int) {
 	for number, inFlight := range r.failures {
 		if _, failsAnyway := baseline.failures[number]; !inFlight && !failsAnyway {

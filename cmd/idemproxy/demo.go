@@ -73,7 +73,8 @@ func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 
 	cfg, token := demoConfig(freeAddress(ctx, listen), "http://"+upstream.Addr().String()), rand.Text()
 	err = daemon.Run(ctx, cfg, buildVersion(), token, stderr, func(addr, controlAddr net.Addr) {
-		// Every visitor gets the token. The control listener is on loopback and has only sample data.
+		// Every visitor gets the token. The control listener is on loopback and has only sample
+		// data.
 		mux.Handle("GET /status", http.RedirectHandler("http://"+controlAddr.String()+"/#token="+token, http.StatusFound))
 		if cfg.Server.Listen != listen {
 			fmt.Fprintf(stdout, "%s is unavailable; the proxy is listening on %s instead.\n\n", listen, addr)
@@ -95,7 +96,8 @@ func demoConfig(listen, upstream string) *config.Config {
 	cfg.Admin.Listen, cfg.Control.Listen = "", "127.0.0.1:0"
 	cfg.Upstream.URL = upstream
 	cfg.Upstream.HealthPath = "/health"
-	cfg.Upstream.KeepAlive = false // the API drops connections on purpose, which would raise reused_connection
+	// the API drops connections on purpose, which would raise reused_connection
+	cfg.Upstream.KeepAlive = false
 	cfg.Log = config.LogConfig{Level: config.LevelWarn, Format: config.FormatConsole}
 	rule := cfg.Defaults
 	rule.Name, rule.Path, rule.Methods = "payments", "/payments", []string{http.MethodPost}

@@ -45,7 +45,8 @@ Exit codes: 0 healthy, 1 unhealthy.`,
 			}
 			line, err := probe(target, timeout)
 			if ready && err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), line) // an instance can be ready and still report a problem
+				// an instance can be ready and still report a problem
+				fmt.Fprintln(cmd.OutOrStdout(), line)
 			}
 			return err
 		},

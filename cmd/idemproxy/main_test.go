@@ -78,7 +78,8 @@ func runScripts(t *testing.T, dir string, variables map[string]string) {
 				env.Setenv(name, os.Expand(value, env.Getenv))
 			}
 			env.Setenv("PATH", env.Getenv("PATH")+":/usr/bin:/bin") // the scripts use sh, cat, and env
-			env.Setenv("GORACE", "atexit_sleep_ms=0")               // skip the race detector's one-second delay at exit
+			// skip the race detector's one-second delay at exit
+			env.Setenv("GORACE", "atexit_sleep_ms=0")
 			return nil
 		},
 	})

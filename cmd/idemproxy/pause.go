@@ -100,8 +100,8 @@ type instanceFlags struct {
 	listen, address, tokenFile string
 }
 
-// client returns a client for the selected instance. It ignores $IDEMPROXY_CONFIG, which the image always sets,
-// because a flag of serve may have overridden that file's server.listen.
+// client returns a client for the selected instance. It ignores $IDEMPROXY_CONFIG, which the image
+// always sets, because a flag of serve may have overridden that file's server.listen.
 func (f *instanceFlags) client() (*cli.Client, error) {
 	if f.address != "" {
 		return cli.NewClient(f.address, f.tokenFile)
@@ -140,8 +140,9 @@ func restartFunc(cmd *cobra.Command, args []string) (func() error, error) {
 	return command.Run, nil
 }
 
-// pause pauses the proxy for up to the duration limit, calls restart, and then resumes the proxy. If
-// ready is not empty, it is the upstream path that the proxy polls for readiness before it resumes.
+// pause pauses the proxy for up to the duration limit, calls restart, and then resumes the proxy.
+// If ready is not empty, it is the upstream path that the proxy polls for readiness before it
+// resumes.
 func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string, restart func() error) error {
 	if ready != "" && ready[0] != '/' {
 		return cli.Usagef("--ready must be an absolute path, such as /health")

@@ -57,7 +57,8 @@ func TestReference(t *testing.T) {
 	}
 }
 
-// TestHelpExamples checks that the examples in the help texts use only commands and flags that exist.
+// TestHelpExamples checks that the examples in the help texts use only commands and flags that
+// exist.
 func TestHelpExamples(t *testing.T) {
 	example := regexp.MustCompile(`(?m)^ *idemproxy ([^>|\n]+)`)
 	for _, cmd := range documented(newRoot()) {

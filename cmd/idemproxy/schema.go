@@ -41,7 +41,8 @@ with a YAML language server, reference the schema on the first line of the file:
 
 func newSchemaPostgres() *cobra.Command {
 	cfg := store.DefaultConfig()
-	cfg.Type, cfg.Postgres.URL = "postgres", "postgres://" // a placeholder URL, so that only the table name can fail validation
+	// a placeholder URL, so that only the table name can fail validation
+	cfg.Type, cfg.Postgres.URL = "postgres", "postgres://"
 	cmd := &cobra.Command{
 		Use:   "postgres",
 		Short: "Print the SQL that creates the PostgreSQL table",

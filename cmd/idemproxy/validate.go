@@ -72,7 +72,8 @@ func (o *validateOptions) run(cmd *cobra.Command, args []string) error {
 		o.File = args[0]
 	}
 	file := o.Path()
-	if file == "" && os.Getenv("IDEMPROXY_UPSTREAM_URL") == "" { // as with serve, the environment alone may be enough
+	// as with serve, the environment alone may be enough
+	if file == "" && os.Getenv("IDEMPROXY_UPSTREAM_URL") == "" {
 		return cli.Usagef("no configuration file specified; pass it as an argument or with --config")
 	}
 	result := validationResult{File: cmp.Or(file, "environment"), Errors: []config.Diagnostic{}, findings: findings{Warnings: []config.Diagnostic{}, Notes: []config.Diagnostic{}}}
@@ -116,9 +117,9 @@ func (o *validateOptions) print(cmd *cobra.Command, cfg *config.Config, result v
 	return config.PrintGuarantees(cmd.OutOrStdout(), result.Guarantees...)
 }
 
-// check examines the files and the store that cfg refers to, and fills in result if they are valid. With
-// --check-store, an unusable error page is only a warning: a pre-upgrade hook runs before the ConfigMap with
-// the page is created or updated.
+// check examines the files and the store that cfg refers to, and fills in result if they are valid.
+// With --check-store, an unusable error page is only a warning: a pre-upgrade hook runs before the
+// ConfigMap with the page is created or updated.
 func (o *validateOptions) check(ctx context.Context, cfg *config.Config, result *validationResult) error {
 	guarantees, err := cfg.Guarantees(), cfg.CheckPages()
 	found := findings{Warnings: cfg.Warnings(os.Environ()), Notes: cfg.MissingFiles()}

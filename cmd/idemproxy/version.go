@@ -10,10 +10,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// sourceVersion is the version of this source tree, without the tag's "v". scripts/version.sh reads it.
+// sourceVersion is the version of this source tree, without the tag's "v". scripts/version.sh reads
+// it.
 const sourceVersion = "0.8.0"
 
-// version is set at build time to the output of scripts/version.sh, with -ldflags "-X main.version=1.2.3".
+// version is set at build time to the output of scripts/version.sh, with -ldflags "-X
+// main.version=1.2.3".
 var version string
 
 // buildVersion returns the version of the running binary.

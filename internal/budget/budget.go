@@ -1,8 +1,8 @@
-// Package budget divides the process's memory among its uses. Every limit that depends on the Go memory
-// limit (GOMEMLIMIT) is computed here. All sizes are in bytes.
+// Package budget divides the process's memory among its uses. Every limit that depends on the Go
+// memory limit (GOMEMLIMIT) is computed here. All sizes are in bytes.
 //
-// The shares are rarely full at the same time, so together they exceed the Go memory limit. make test SUITE=abuse
-// checks that the process then stays within 90% of its container.
+// The shares are rarely full at the same time, so together they exceed the Go memory limit. make
+// test SUITE=abuse checks that the process then stays within 90% of its container.
 package budget
 
 import (
@@ -32,22 +32,23 @@ func (l Limit) Default() int64 { return min(int64(l)/3, 256*mib) }
 // FileIndex returns the limit on the file store's index.
 func (l Limit) FileIndex() int64 { return int64(l) / 3 }
 
-// ReceiveWindows returns the limit on the total growth of HTTP/2 receive windows for the upstream's responses.
+// ReceiveWindows returns the limit on the total growth of HTTP/2 receive windows for the upstream's
+// responses.
 func (l Limit) ReceiveWindows() int64 { return int64(l) / 16 }
 
-// LargeOperations returns how many store operations with a large entry may run concurrently, and likewise
-// how many large bodies may be parsed. No other limit counts the copies that they make.
+// LargeOperations returns how many store operations with a large entry may run concurrently, and
+// likewise how many large bodies may be parsed. No other limit counts the copies that they make.
 func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }
 
 // Frames returns how many compressed records of 16 to 64 KiB may wait for the decompressor.
 func (l Limit) Frames() int { return 32 * l.LargeOperations() }
 
-// Clients returns the limit on the memory for client connections and requests, given the limits of the
-// store and of buffered bodies.
+// Clients returns the limit on the memory for client connections and requests, given the limits of
+// the store and of buffered bodies.
 //
-// Clients get the memory that the store, the bodies, and the garbage collector leave, but at least about five
-// ninths of l. Up to shared bytes of that are borrowed from the limit on bodies. Without a Go memory limit,
-// clients get a quarter of the machine.
+// Clients get the memory that the store, the bodies, and the garbage collector leave, but at least
+// about five ninths of l. Up to shared bytes of that are borrowed from the limit on bodies. Without
+// a Go memory limit, clients get a quarter of the machine.
 func (l Limit) Clients(store, bodies int64) (clients, shared int64) {
 	const most = 1 << 40 // prevents overflows
 	limit := int64(l)
@@ -59,7 +60,8 @@ func (l Limit) Clients(store, bodies int64) (clients, shared int64) {
 	return clients, max(0, min(clients-left, bodies, clients/4*3))
 }
 
-// ContainerFor returns a container size, in multiples of 64 MiB, for which Limit.Clients is at least n.
+// ContainerFor returns a container size, in multiples of 64 MiB, for which Limit.Clients is at
+// least n.
 func ContainerFor(n int64) int64 {
 	const step = 64 * mib
 	return (int64(float64((n+runtimeMemory)/5*9)/ContainerRatio)/step + 1) * step

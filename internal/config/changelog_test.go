@@ -15,8 +15,8 @@ func TestNewSettingsAreListed(t *testing.T) {
 	changelog.CheckRollbackTable(t, additions(changelog.PreviousSchema(t), changelog.ParseSchema(t, config.Schema()), ""), false)
 }
 
-// TestRemovedSettingsAreListed checks that CHANGELOG.md lists each setting and value that only the previous
-// version has.
+// TestRemovedSettingsAreListed checks that CHANGELOG.md lists each setting and value that only the
+// previous version has.
 func TestRemovedSettingsAreListed(t *testing.T) {
 	old := changelog.PreviousSchema(t)
 	removed := additions(changelog.ParseSchema(t, config.Schema()), old, "")

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestChartSchema checks that the chart's schema embeds the current configuration schema, so that Helm
-// reports errors in `config` at install time.
+// TestChartSchema checks that the chart's schema embeds the current configuration schema, so that
+// Helm reports errors in `config` at install time.
 func TestChartSchema(t *testing.T) {
 	const file = "../../deploy/helm/idemproxy/values.schema.json"
 	old, err := os.ReadFile(file)

@@ -68,7 +68,8 @@ func withoutDefaults(t *testing.T, cfg *Config) []byte {
 	return []byte(strings.Join(lines, ""))
 }
 
-// printedSettings returns a line such as "routes[0].ttl: 24h" for each setting that cfg.Print writes.
+// printedSettings returns a line such as "routes[0].ttl: 24h" for each setting that cfg.Print
+// writes.
 func printedSettings(t *testing.T, cfg *Config) []string {
 	t.Helper()
 	var text bytes.Buffer
@@ -117,7 +118,8 @@ func setFixtureEnv(t *testing.T, file string) {
 	}
 }
 
-// golden compares the contents of file with got. `make generate` sets UPDATE_GOLDEN to rewrite the file.
+// golden compares the contents of file with got. `make generate` sets UPDATE_GOLDEN to rewrite the
+// file.
 func golden(t *testing.T, file string, got []byte) {
 	t.Helper()
 	if os.Getenv("UPDATE_GOLDEN") != "" {

@@ -13,8 +13,9 @@ import (
 
 const reference = "../../configs/reference.yaml"
 
-// TestShippedConfigsAreStrict checks that every shipped file and every complete configuration in the
-// documentation is free of warnings, unless its file says that it "fails `validate --strict`" and why.
+// TestShippedConfigsAreStrict checks that every shipped file and every complete configuration in
+// the documentation is free of warnings, unless its file says that it "fails `validate --strict`"
+// and why.
 func TestShippedConfigsAreStrict(t *testing.T) {
 	for pattern, embedded := range map[string]*regexp.Regexp{
 		"configs/*/*.yaml":            wholeFile,

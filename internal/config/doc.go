@@ -2,9 +2,9 @@
 // flags. It reports all errors together, each with its position.
 //
 // Flags take precedence over the environment, the environment over the file, and the file over
-// defaults. Each package defines its own section, defaults, and validation; this package decodes and
-// combines them. Loading has no side effects, opens no connections, and reads no file other than
-// the configuration file.
+// defaults. Each package defines its own section, defaults, and validation; this package decodes
+// and combines them. Loading has no side effects, opens no connections, and reads no file other
+// than the configuration file.
 //
 // The file is a single UTF-8 YAML document. Anchors, aliases, and merge keys are supported. Tags,
 // additional documents, unknown settings, and duplicate settings are errors. An empty section keeps

@@ -9,8 +9,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// A Guarantee states what a route or the store promises, and what can still go wrong. For the store, Level
-// is its type.
+// A Guarantee states what a route or the store promises, and what can still go wrong. For the
+// store, Level is its type.
 type Guarantee struct {
 	Name  string `json:"name"`            // the route's name, or "store"
 	Match string `json:"match,omitempty"` // the requests that a route guards, such as "POST /payments"
@@ -32,7 +32,8 @@ func (c *Config) RouteGuarantee(i int) Guarantee {
 	return Guarantee{Name: r.Name, Match: strings.Join(r.Methods, ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee(c.Routes)}
 }
 
-// StoreGuarantee returns the guarantee of a store with the given durability; see store.Config.Durability.
+// StoreGuarantee returns the guarantee of a store with the given durability; see
+// store.Config.Durability.
 func (c *Config) StoreGuarantee(summary string, risks []string) Guarantee {
 	return Guarantee{Name: "store", Guarantee: policy.Guarantee{Level: c.Store.Type, Terms: summary, CanRunTwiceIf: risks}}
 }
@@ -48,7 +49,8 @@ func (g Guarantee) Summary() string {
 // reportWidth is the number of columns after which an answer continues on the next line.
 const reportWidth = 120
 
-// PrintGuarantees writes the report. Routes with the same guarantee are listed together, above their answers.
+// PrintGuarantees writes the report. Routes with the same guarantee are listed together, above
+// their answers.
 func PrintGuarantees(w io.Writer, guarantees ...Guarantee) error {
 	var out strings.Builder
 	width := 0
@@ -74,8 +76,8 @@ func PrintGuarantees(w io.Writer, guarantees ...Guarantee) error {
 	return err
 }
 
-// groupGuarantees groups equal guarantees, in the order of their first appearance. The routes of a group either
-// share no keys, or share them with each other and with the same other routes.
+// groupGuarantees groups equal guarantees, in the order of their first appearance. The routes of a
+// group either share no keys, or share them with each other and with the same other routes.
 func groupGuarantees(guarantees []Guarantee) (groups [][]Guarantee) {
 	index := map[string]int{}
 	for _, g := range guarantees {

@@ -37,15 +37,17 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 		maps.DeleteFunc(d.origins, func(p string, _ Origin) bool { return within(path, p) })
 		maps.DeleteFunc(d.failed, func(p string, _ bool) bool { return within(path, p) })
 		d.decode(textNode(field.Type(), v.GetString(path), origin), field, path)
-		// As in the file, the enclosing lists and sections count as set, so no default or preset replaces them.
+		// As in the file, the enclosing lists and sections count as set, so no default or preset
+		// replaces them.
 		for at := parent(path); at != ""; at = parent(at) {
 			d.origins[at] = cmp.Or(d.origins[at], origin)
 		}
 	})
 }
 
-// extend adds the elements that environment variables name to every list of sections at or under path. As in
-// the file, such elements replace a list that a route has inherited from the "defaults" section.
+// extend adds the elements that environment variables name to every list of sections at or under
+// path. As in the file, such elements replace a list that a route has inherited from the "defaults"
+// section.
 func (d *decoder) extend(value reflect.Value, path string) {
 	t := value.Type()
 	switch {

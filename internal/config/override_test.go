@@ -13,8 +13,8 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// TestEnvironmentMeansTheSameAsTheFile moves each part of many configurations from the file to the environment, and
-// checks that the effective configuration and the warnings stay the same.
+// TestEnvironmentMeansTheSameAsTheFile moves each part of many configurations from the file to the
+// environment, and checks that the effective configuration and the warnings stay the same.
 func TestEnvironmentMeansTheSameAsTheFile(t *testing.T) {
 	documents := map[string]string{
 		"only route": "routes: [{name: a, path: /a, identity_header: X-User}]",
@@ -85,7 +85,8 @@ func effectOf(t *testing.T, document map[string]any) string {
 	return printed.String() + strings.Join(warnings, "\n")
 }
 
-// forEachPart calls visit for each setting and section under path, and removes it from its parent during the call.
+// forEachPart calls visit for each setting and section under path, and removes it from its parent
+// during the call.
 func forEachPart(value any, path string, visit func(path string, part any)) {
 	switch value := value.(type) {
 	case []any:
@@ -110,7 +111,8 @@ func forEachPart(value any, path string, visit func(path string, part any)) {
 // mapSetting matches the paths under which the user chooses the keys.
 var mapSetting = regexp.MustCompile(`(\]\.query|\]\.headers|\.codes)$`)
 
-// addVariables adds the variables that stand for value. It returns false if the environment has no syntax for value.
+// addVariables adds the variables that stand for value. It returns false if the environment has no
+// syntax for value.
 func addVariables(value any, path string, variables map[string]string) bool {
 	var items []string
 	switch value := value.(type) {

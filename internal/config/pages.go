@@ -12,7 +12,8 @@ const defaultPageFile = "defaults.errors.page_file"
 
 // CheckPages loads the templates that errors.page_file names. A non-nil error has type *Error.
 //
-// Load does not call CheckPages, so that commands such as "keys" work without access to these files.
+// Load does not call CheckPages, so that commands such as "keys" work without access to these
+// files.
 func (c *Config) CheckPages() error {
 	var diags []Diagnostic
 	checked := map[string]bool{"": true}

@@ -7,8 +7,9 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// applyPreset applies the settings of the route's preset, except those that the route sets itself. Their
-// origin is the position of the route's "preset" setting. The prefix is the route's path, such as "routes[2].".
+// applyPreset applies the settings of the route's preset, except those that the route sets itself.
+// Their origin is the position of the route's "preset" setting. The prefix is the route's path,
+// such as "routes[2].".
 func (d *decoder) applyPreset(route *policy.Rule, prefix string) {
 	root, _ := parseDocument("", route.Preset.Settings())
 	if root == nil {

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// otherWarnings returns all warnings except those covered by TestMissingIdentityWarning and TestDefaultStoreWarning.
+// otherWarnings returns all warnings except those covered by TestMissingIdentityWarning and
+// TestDefaultStoreWarning.
 func otherWarnings(c *Config, environment ...string) []Diagnostic {
 	return slices.DeleteFunc(c.Warnings(environment), func(f Diagnostic) bool {
 		return strings.Contains(f.Message, "no client identity is configured for ") || strings.Contains(f.Message, "kept only in memory")

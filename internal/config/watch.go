@@ -18,7 +18,8 @@ func Watch(ctx context.Context, file string) <-chan struct{} {
 	changed := make(chan struct{}, 1)
 	contents := func() string {
 		data, err := readFile(file)
-		return fmt.Sprint(err, string(data)) // include err to distinguish a missing file from an empty one
+		// include err to distinguish a missing file from an empty one
+		return fmt.Sprint(err, string(data))
 	}
 	reported := contents()
 	go func() {

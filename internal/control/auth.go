@@ -45,8 +45,9 @@ func readDigest(file string) (tokenDigest, error) {
 
 // authorize returns an error if r must be rejected.
 //
-// Cross-origin browser requests are rejected, except for links to the page. If no token is configured,
-// the Host header is checked to prevent DNS rebinding. For the local Unix socket, see authorizeLocal.
+// Cross-origin browser requests are rejected, except for links to the page. If no token is
+// configured, the Host header is checked to prevent DNS rebinding. For the local Unix socket, see
+// authorizeLocal.
 func (s *Server) authorize(r *http.Request) error {
 	peer, local := r.Context().Value(http.LocalAddrContextKey).(localPeer)
 	switch {
@@ -71,7 +72,8 @@ func isReadOnly(r *http.Request) bool {
 	return r.Method == http.MethodGet || r.Method == http.MethodHead || isLookup
 }
 
-// opensPage reports whether r is a top-level navigation to the page. Frames have another destination.
+// opensPage reports whether r is a top-level navigation to the page. Frames have another
+// destination.
 func opensPage(r *http.Request) bool {
 	return r.Method == http.MethodGet && r.URL.Path == "/" && r.Header.Get("Sec-Fetch-Dest") == "document"
 }
@@ -81,7 +83,8 @@ func opensPage(r *http.Request) bool {
 type localPeer struct {
 	net.Addr
 	uid int
-	pid int // 0 if the process is outside this PID namespace, such as in another container of the pod
+	// 0 if the process is outside this PID namespace, such as in another container of the pod
+	pid int
 }
 
 // authorizeLocal returns an error if a request on the local socket must be rejected. These requests

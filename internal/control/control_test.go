@@ -170,7 +170,8 @@ func TestWithToken(t *testing.T) {
 	if c.Program.(*fakeProgram).draining {
 		t.Error("drained without a token")
 	}
-	c.wantResponse(t, 200, "", "GET /api/status", "", token, "Host: idemproxy.example") // with a token, any Host is allowed
+	// with a token, any Host is allowed
+	c.wantResponse(t, 200, "", "GET /api/status", "", token, "Host: idemproxy.example")
 	c.wantResponse(t, 200, "", "GET /api/status", "", "Authorization: bearer  "+testToken)
 	c.wantResponse(t, 404, "key_free", "DELETE /api/keys/"+testHash, "", token)
 	c.wantResponse(t, 404, "key_free", "POST /api/keys/resolve", `{"keys": [{"key_hash": "`+testHash+`"}], "not_executed": true}`, token)
@@ -188,7 +189,8 @@ func TestWithToken(t *testing.T) {
 	}
 
 	writeToken(t, file, "another-0123456789abcdef")
-	later := time.Now().Add(time.Hour) // ensures a new modification time regardless of timestamp resolution
+	// ensures a new modification time regardless of timestamp resolution
+	later := time.Now().Add(time.Hour)
 	if err := os.Chtimes(file, later, later); err != nil {
 		t.Fatal(err)
 	}

@@ -70,7 +70,8 @@ func (s *Server) showKey(r *http.Request) (any, error) {
 
 func (s *Server) resolveKeys(r *http.Request) (any, error) {
 	var resolution keyadmin.Resolution
-	err := json.UnmarshalRead(r.Body, &resolution, json.RejectUnknownMembers(true)) // also rejects duplicate fields and trailing data
+	// also rejects duplicate fields and trailing data
+	err := json.UnmarshalRead(r.Body, &resolution, json.RejectUnknownMembers(true))
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
 		return nil, badRequest("The body is larger than 2 MiB.")
 	} else if err != nil {

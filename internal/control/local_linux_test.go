@@ -60,7 +60,8 @@ func TestLocalCommands(t *testing.T) {
 	}
 }
 
-// Root accepts another user's socket only if that user also owns the address that it is named after.
+// Root accepts another user's socket only if that user also owns the address that it is named
+// after.
 func TestLocalClientDetectsImpersonation(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("requires root")

@@ -10,7 +10,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// lookupPath is the only POST endpoint that is read-only. It takes a body because URLs end up in logs.
+// lookupPath is the only POST endpoint that is read-only. It takes a body because URLs end up in
+// logs.
 const lookupPath = "/api/lookup"
 
 // A lookupRequest identifies a key by the values that the client sent.

@@ -7,8 +7,8 @@ import (
 	"path"
 )
 
-// pageFiles contains the control page's static files. They hold no data about the instance. The page
-// fetches that data from the API, using the token that the operator enters.
+// pageFiles contains the control page's static files. They hold no data about the instance. The
+// page fetches that data from the API, using the token that the operator enters.
 //
 //go:embed page
 var pageFiles embed.FS
@@ -49,7 +49,8 @@ func writePage(w http.ResponseWriter, r *http.Request) {
 	h.Set("Content-Security-Policy", pagePolicy)
 	h.Set("X-Frame-Options", "DENY")
 	h.Set("Referrer-Policy", "no-referrer")
-	h.Set("Cross-Origin-Opener-Policy", "same-origin") // a site that links to the page cannot navigate it later
+	// a site that links to the page cannot navigate it later
+	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	_, _ = w.Write(content) //nolint:gosec // one of the embedded files
 }

@@ -16,8 +16,8 @@ const (
 	maxSamples     = int(15 * time.Minute / sampleInterval)
 )
 
-// A sample counts the requests of one interval. Its times are milliseconds since the server started, so
-// they are unaffected by changes of the system clock.
+// A sample counts the requests of one interval. Its times are milliseconds since the server
+// started, so they are unaffected by changes of the system clock.
 type sample struct {
 	Start  int64                       `json:"start_ms"`
 	End    int64                       `json:"end_ms"`

@@ -9,27 +9,30 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// simultaneous separates concurrent duplicates from retries. A duplicate that arrives within this time of the
-// original request is assumed to be concurrent, like a double click. A later duplicate is assumed to be the retry
-// of a client that timed out. The proxy has to guess, because it doesn't always see the client disconnect.
+// simultaneous separates concurrent duplicates from retries. A duplicate that arrives within this
+// time of the original request is assumed to be concurrent, like a double click. A later duplicate
+// is assumed to be the retry of a client that timed out. The proxy has to guess, because it doesn't
+// always see the client disconnect.
 const simultaneous = 5 * time.Second
 
 // isUnattended reports whether the client of a running claim has probably stopped waiting.
 //
-// claim.Time may come from another instance's clock. Clock skew is harmless here, because the result only decides
-// whether a duplicate waits or is rejected with in_progress.
+// claim.Time may come from another instance's clock. Clock skew is harmless here, because the
+// result only decides whether a duplicate waits or is rejected with in_progress.
 func (l *Ledger) isUnattended(token driver.Token, claim *Record) bool {
 	_, abandoned := l.abandoned.Load(token)
-	_, ending := l.ending.Load(token) // the request is over, but its result or rollback has yet to reach the store
+	// the request is over, but its result or rollback has yet to reach the store
+	_, ending := l.ending.Load(token)
 	return claim.clientGone || abandoned || ending || time.Since(claim.Time) > simultaneous
 }
 
-// MarkClientGone records that the claim's client has disconnected, so that a retry may wait for the response
-// instead of being rejected as a concurrent duplicate. The mark takes effect on this instance immediately.
-// MarkClientGone then makes one attempt to write the mark to the store, where other instances can see it.
+// MarkClientGone records that the claim's client has disconnected, so that a retry may wait for the
+// response instead of being rejected as a concurrent duplicate. The mark takes effect on this
+// instance immediately. MarkClientGone then makes one attempt to write the mark to the store, where
+// other instances can see it.
 //
-// MarkClientGone may run concurrently with any other method: it changes neither the lease nor the TTL, and has no
-// effect once the claim has ended.
+// MarkClientGone may run concurrently with any other method: it changes neither the lease nor the
+// TTL, and has no effect once the claim has ended.
 func (c *Claim) MarkClientGone() {
 	abandoned, token := &c.ledger.abandoned, c.token
 	abandoned.Store(token, nil)
@@ -49,8 +52,9 @@ func (c *Claim) MarkClientGone() {
 // first delivered, up to a maximum of Operation.UndeliveredTTL.
 
 // MarkUndelivered marks the response as not fully received by the client, which extends the
-// record's TTL to Operation.UndeliveredTTL. It may be called before or after Complete, and concurrently with
-// Persist. It accesses the store only if the record was already written with a shorter TTL.
+// record's TTL to Operation.UndeliveredTTL. It may be called before or after Complete, and
+// concurrently with Persist. It accesses the store only if the record was already written with a
+// shorter TTL.
 func (c *Claim) MarkUndelivered(ctx context.Context) error {
 	if c.op.UndeliveredTTL == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
 		return nil
@@ -80,8 +84,8 @@ func (d *Decision) AwaitsDelivery() bool {
 }
 
 // MarkDelivered lowers the TTL of a delivered record to op.TTL, provided that the record was
-// written with the given token. It never raises the TTL. The record keeps its token, because the IDs
-// of its parts contain the token.
+// written with the given token. It never raises the TTL. The record keeps its token, because the
+// IDs of its parts contain the token.
 func (l *Ledger) MarkDelivered(ctx context.Context, op policy.Operation, token driver.Token) error {
 	// If the record is a redirect that the client has followed, it must keep its TTL. In that case,
 	// LastHop returns a later hop, whose token differs.

@@ -15,7 +15,8 @@ import (
 // preserved, but the order of names is not.
 type Fields map[string][]string
 
-// Each value of a field is encoded as a varint code, followed by the parts that the code does not imply.
+// Each value of a field is encoded as a varint code, followed by the parts that the code does not
+// imply.
 const (
 	codeLiteral = iota // the name and the value follow
 	codeNoValue        // a name without values follows
@@ -31,8 +32,8 @@ type field struct{ name, value string }
 //go:embed fields.txt
 var fieldTable string
 
-// commonFields is a static table like that of HPACK (RFC 7541, appendix A), and commonCodes is its inverse.
-// The table is part of the stored format, so it must never be edited.
+// commonFields is a static table like that of HPACK (RFC 7541, appendix A), and commonCodes is its
+// inverse. The table is part of the stored format, so it must never be edited.
 var commonFields, commonCodes = func() (fields []field, codes map[field]uint64) {
 	codes = map[field]uint64{}
 	for line := range strings.Lines(fieldTable) {
@@ -78,7 +79,8 @@ func (r *Record) appendField(b []byte, name, value string) []byte {
 	return protowire.AppendString(protowire.AppendString(append(b, codeLiteral), name), value)
 }
 
-// decodeFields reverses appendFields, and reports whether b is well-formed. r.Time and r.Body must be set.
+// decodeFields reverses appendFields, and reports whether b is well-formed. r.Time and r.Body must
+// be set.
 func (r *Record) decodeFields(b []byte, into *Fields) bool {
 	if len(b) == 0 {
 		return true

@@ -9,8 +9,9 @@ type KeyState string
 const (
 	KeyFree       KeyState = "free"
 	KeyInProgress KeyState = "in_progress"
-	KeyUnknown    KeyState = "unknown" // the outcome was marked as unknown, or the claim's lease has expired
-	KeyCompleted  KeyState = "completed"
+	// the outcome was marked as unknown, or the claim's lease has expired
+	KeyUnknown   KeyState = "unknown"
+	KeyCompleted KeyState = "completed"
 	// KeyUnreadable is the state of a record that cannot be decoded, for example because its
 	// encryption key is missing or a newer version wrote it.
 	KeyUnreadable KeyState = "unreadable"

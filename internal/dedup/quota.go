@@ -38,7 +38,8 @@ type quotaSlot struct {
 
 // newSlot returns the slot for a key that is claimed now.
 func newSlot(op *policy.Operation) quotaSlot {
-	if op.QuotaID == "" || op.IsHop() { // only the first request of a redirect chain counts against the quota
+	// only the first request of a redirect chain counts against the quota
+	if op.QuotaID == "" || op.IsHop() {
 		return quotaSlot{}
 	}
 	width := max(1, op.TTL.Milliseconds()/bucketsPerTTL)
@@ -117,8 +118,9 @@ func writeQuota(ctx context.Context, store driver.Store, quota driver.ID, change
 type quotaWriter struct {
 	store driver.Store
 
-	mu      sync.Mutex
-	pending map[driver.ID][]*quotaChange // changes waiting for the next write; a quota is in the map while a write is in flight
+	mu sync.Mutex
+	// changes waiting for the next write; a quota is in the map while a write is in flight
+	pending map[driver.ID][]*quotaChange
 }
 
 // submit applies c and waits for the result.
@@ -163,7 +165,8 @@ func (w *quotaWriter) flush(quota driver.ID) {
 // acquireSlot counts a new claim against its scope's quota, if any. It runs only after the key has
 // been claimed, so that replays do not need an extra round trip.
 func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
-	if c.slot.quota == "" || c.takenOver { // a claim that takes over a key inherits the previous claim's slot
+	// a claim that takes over a key inherits the previous claim's slot
+	if c.slot.quota == "" || c.takenOver {
 		return nil
 	}
 	change := &quotaChange{bucket: c.slot.bucket, limit: c.rule.MaxLiveKeysPerScope}
@@ -193,7 +196,8 @@ func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
 // freeSlot stops counting the key against the quota. If the store fails, the key is still
 // counted until its original expiration time.
 func (c *Claim) freeSlot(ctx context.Context) {
-	if c.slot.quota != "" && c.replaces == nil { // releasing a resend restores the unknown outcome, which keeps the slot
+	// releasing a resend restores the unknown outcome, which keeps the slot
+	if c.slot.quota != "" && c.replaces == nil {
 		_ = c.ledger.quotas.submit(ctx, c.slot.quota, &quotaChange{bucket: c.slot.bucket, remove: true})
 		c.slot = quotaSlot{}
 	}

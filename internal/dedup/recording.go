@@ -22,8 +22,8 @@ const (
 	// PartSize is the maximum size of a part. It is slightly below 256 KiB because Redis would use
 	// 25% more memory for 256 KiB parts.
 	PartSize = 240 << 10
-	// MaxRecordingTime limits the duration of a recording. It is added to the TTL of each part, so that
-	// the first part lives at least as long as the record.
+	// MaxRecordingTime limits the duration of a recording. It is added to the TTL of each part, so
+	// that the first part lives at least as long as the record.
 	MaxRecordingTime = time.Hour
 	// replayRetryTime is how long a replay retries failed store reads.
 	replayRetryTime = 5 * time.Second
@@ -64,14 +64,15 @@ func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
 // reads the status and headers from this part.
 func (c *Claim) FirstPart(r *Record) []byte { return c.encode(r) }
 
-// RemoveParts removes the parts numbered 0 to last, inclusive. If the parts are pinned, it first waits
-// for UnpinParts. Parts that cannot be removed expire with their TTL.
+// RemoveParts removes the parts numbered 0 to last, inclusive. If the parts are pinned, it first
+// waits for UnpinParts. Parts that cannot be removed expire with their TTL.
 func (c *Claim) RemoveParts(ctx context.Context, last int) {
 	c.pins.Wait()
 	removeParts(ctx, c.ledger.store, c.token, last)
 }
 
-// PinParts keeps the parts available to LoadPart until UnpinParts is called, even if Complete fails.
+// PinParts keeps the parts available to LoadPart until UnpinParts is called, even if Complete
+// fails.
 func (c *Claim) PinParts() { c.pins.Add(1) }
 
 // UnpinParts undoes PinParts.
@@ -134,9 +135,10 @@ func removeParts(ctx context.Context, s driver.Store, token driver.Token, last i
 	}
 }
 
-// removeUnfinishedParts removes the parts of a recording that has no final record, for example after a crash. The
-// number of parts is unknown, so it first searches for a missing part. Parts are written in order, so no part
-// follows a missing one. The search tries parts 0, 1, 3, 7, and so on, because each try reads a whole part.
+// removeUnfinishedParts removes the parts of a recording that has no final record, for example
+// after a crash. The number of parts is unknown, so it first searches for a missing part. Parts are
+// written in order, so no part follows a missing one. The search tries parts 0, 1, 3, 7, and so on,
+// because each try reads a whole part.
 func removeUnfinishedParts(ctx context.Context, s driver.Store, token driver.Token) {
 	end := 0
 	for ; ; end = 2*end + 1 {
@@ -148,8 +150,9 @@ func removeUnfinishedParts(ctx context.Context, s driver.Store, token driver.Tok
 	removeParts(ctx, s, token, end-1)
 }
 
-// A PartReader reads a body that is stored in parts, even while the body is still being recorded. It
-// holds one part at a time. It is not safe for concurrent use, but a copy is an independent reader.
+// A PartReader reads a body that is stored in parts, even while the body is still being recorded.
+// It holds one part at a time. It is not safe for concurrent use, but a copy is an independent
+// reader.
 type PartReader struct {
 	Live   bool    // the response is still being recorded
 	Record *Record // part 0 while Live, then the final record
@@ -225,9 +228,9 @@ func (r *PartReader) isDamaged() bool {
 	return !r.Live && r.read.Count >= r.complete.Count && r.read != r.complete
 }
 
-// fetch reads the next part into r.ready. If the part is missing from a live recording, it may not have been
-// written yet, so fetch checks whether the recording has ended. If the part is missing from a complete recording,
-// it was lost, so fetch invalidates the response.
+// fetch reads the next part into r.ready. If the part is missing from a live recording, it may not
+// have been written yet, so fetch checks whether the recording has ended. If the part is missing
+// from a complete recording, it was lost, so fetch invalidates the response.
 func (r *PartReader) fetch(ctx context.Context) (err error) {
 	r.ready, err = readPart(ctx, replayRetryTime, func() (driver.Entry, error) { return r.load(partID(r.token, r.read.Count+1)) })
 	switch {

@@ -40,7 +40,8 @@ var errChainChanged = errors.New("an earlier redirect in the chain expired or wa
 // A redirectLink connects a recorded redirect to the next hop.
 type redirectLink struct {
 	from driver.ID // hopID of the redirected request's target
-	to   driver.ID // hopID of the target in the Location header; empty if that target is already in the chain
+	// hopID of the target in the Location header; empty if that target is already in the chain
+	to driver.ID
 }
 
 // PreservesRequest reports whether status is a redirect that clients follow with
@@ -163,8 +164,9 @@ func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *polic
 	last := chain[len(chain)-1]
 	switch {
 	case nextHop(root.ID, last) != id:
-		// No recorded redirect leads to op's target. However, a client can receive a redirect before it is recorded. If
-		// the last hop has no recorded response yet, op may turn out to be the next hop, so it must not get key_reuse.
+		// No recorded redirect leads to op's target. However, a client can receive a redirect
+		// before it is recorded. If the last hop has no recorded response yet, op may turn out to
+		// be the next hop, so it must not get key_reuse.
 		state := l.stateOf(last)
 		switch {
 		case state == driver.Recorded, record.Matches(op.Fingerprint):
@@ -214,8 +216,8 @@ func hop(op policy.Operation, id driver.ID, ancestors []driver.Entry) *policy.Op
 	return &op
 }
 
-// rootOf returns a copy of op that is positioned at the start of its redirect chain and has the key's
-// ID.
+// rootOf returns a copy of op that is positioned at the start of its redirect chain and has the
+// key's ID.
 func rootOf(op policy.Operation) policy.Operation {
 	if op.IsHop() {
 		op.ID, op.Ancestors = op.Ancestors[0].ID, nil
@@ -244,7 +246,8 @@ func (c *Claim) extendAncestors(ctx context.Context) error {
 }
 
 func (c *Claim) forceExtendAncestors(ctx context.Context) error {
-	for _, e := range slices.Backward(c.op.Ancestors) { // extend the root last so that it expires last
+	// extend the root last so that it expires last
+	for _, e := range slices.Backward(c.op.Ancestors) {
 		_, swapped, err := c.ledger.store.Swap(ctx, e.ID, e.Version(), driver.Entry{TTL: max(e.TTL, c.ancestorTTL())})
 		if err != nil {
 			return fmt.Errorf("extend redirect chain: %w", err)
@@ -256,12 +259,12 @@ func (c *Claim) forceExtendAncestors(ctx context.Context) error {
 	return nil
 }
 
-// shortenAncestors lowers the TTL of a completed hop's ancestors. extendAncestors had added UnknownTTL in case the
-// hop's outcome became unknown, and that time is no longer needed. Store errors are ignored, because an ancestor
-// that lives too long does no harm.
+// shortenAncestors lowers the TTL of a completed hop's ancestors. extendAncestors had added
+// UnknownTTL in case the hop's outcome became unknown, and that time is no longer needed. Store
+// errors are ignored, because an ancestor that lives too long does no harm.
 //
-// Do not call shortenAncestors after a release: a retry may already have claimed the hop and extended the
-// ancestors again.
+// Do not call shortenAncestors after a release: a retry may already have claimed the hop and
+// extended the ancestors again.
 func (c *Claim) shortenAncestors(ctx context.Context) {
 	if !c.op.IsHop() || c.op.UnknownTTL == c.op.UndeliveredTTL || c.Lost() {
 		return
@@ -274,8 +277,8 @@ func (c *Claim) shortenAncestors(ctx context.Context) {
 	}
 }
 
-// challengeID returns the ID of a challenge: a marker entry which records that the upstream rejected the
-// credentials in scope on a hop of root's chain. See Claim.ReleaseUnauthenticated.
+// challengeID returns the ID of a challenge: a marker entry which records that the upstream
+// rejected the credentials in scope on a hop of root's chain. See Claim.ReleaseUnauthenticated.
 func challengeID(root driver.Entry, scope policy.ReplayScope) driver.ID {
 	sum := sha256.Sum256(append([]byte(root.Token), scope[:]...))
 	return driver.ID(".challenge." + base64.RawURLEncoding.EncodeToString(sum[:]))

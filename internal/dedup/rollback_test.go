@@ -12,8 +12,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A replicatedStore behaves like Redis with wait_replicas: every write needs one of a few connections to wait for
-// the replicas, and fails if it gets none in time.
+// A replicatedStore behaves like Redis with wait_replicas: every write needs one of a few
+// connections to wait for the replicas, and fails if it gets none in time.
 type replicatedStore struct {
 	driver.Store
 	connections chan struct{}
@@ -35,7 +35,8 @@ func (s *replicatedStore) Swap(ctx context.Context, id driver.ID, seen driver.Ve
 	}
 }
 
-// The repeats of rollbacks must not crowd out new claims, or each rejected claim would add more of them.
+// The repeats of rollbacks must not crowd out new claims, or each rejected claim would add more of
+// them.
 func TestRollbacksDoNotProlongAStall(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		defer time.Sleep(time.Hour) // let the repeated rollbacks finish

@@ -14,12 +14,12 @@ const ReconciledHeader = "X-Idempotent-Reconciled"
 // that has no message.
 const emptyGRPCMessage = "\x00\x00\x00\x00\x00"
 
-// reduceFor returns the part of a response that the rule allows to be stored and replayed. By default, that is all
-// of r.
+// reduceFor returns the part of a response that the rule allows to be stored and replayed. By
+// default, that is all of r.
 //
-// With record_response: status, the result is an ordinary record of an empty response. It keeps the status,
-// ReconciledHeader, and the status code of a gRPC call. It also keeps the Location of a 307 or 308, because a
-// retry must follow the redirect to finish the operation.
+// With record_response: status, the result is an ordinary record of an empty response. It keeps the
+// status, ReconciledHeader, and the status code of a gRPC call. It also keeps the Location of a 307
+// or 308, because a retry must follow the redirect to finish the operation.
 func (r *Record) reduceFor(rule *policy.Rule) *Record {
 	if rule.RecordResponse != policy.RecordStatus {
 		return r

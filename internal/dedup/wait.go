@@ -50,7 +50,8 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op policy.Operatio
 		if !d.InProgress() || ctx.Err() != nil {
 			return d
 		}
-		if d.Operation.ID != op.ID { // the request was redirected, so wait for the hop that is running
+		// the request was redirected, so wait for the hop that is running
+		if d.Operation.ID != op.ID {
 			op, queueID = *d.Operation, d.Operation.ID
 		}
 		op.Watched = c.op.Watched
@@ -87,7 +88,8 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 		}
 		select {
 		case <-q.ended:
-		case <-time.After(min(delay, c.op.TTL/2)): // poll often enough to see a record before it expires
+		case <-time.After(min(delay, c.op.TTL/2)):
+			// poll often enough to see a record before it expires
 		case <-ctx.Done():
 			return InProgress(c.rule.Lease)
 		}
@@ -109,8 +111,8 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 	}
 }
 
-// poll tries to claim the key for c. It returns the conflicting entry, or a zero Entry on success. The caller
-// must hold q.turn.
+// poll tries to claim the key for c. It returns the conflicting entry, or a zero Entry on success.
+// The caller must hold q.turn.
 func (q *waitQueue) poll(ctx context.Context, c *Claim) (driver.Entry, error) {
 	began := time.Now()
 	found, err := c.acquire(context.WithoutCancel(ctx))
@@ -121,12 +123,12 @@ func (q *waitQueue) poll(ctx context.Context, c *Claim) (driver.Entry, error) {
 	return found, err
 }
 
-// catchUp credits c with the polls that other requests made while c was queued, by advancing c.op.Watched to the
-// latest poll. This is safe because requests poll in arrival order, so the requests ahead of c were watching the
-// key for all of that time.
+// catchUp credits c with the polls that other requests made while c was queued, by advancing
+// c.op.Watched to the latest poll. This is safe because requests poll in arrival order, so the
+// requests ahead of c were watching the key for all of that time.
 //
-// outwaited is the result of c.op.Outwaited when c joined the queue. If it is true, c may already have missed a
-// record. Later polls cannot make up for that, so catchUp does nothing.
+// outwaited is the result of c.op.Outwaited when c joined the queue. If it is true, c may already
+// have missed a record. Later polls cannot make up for that, so catchUp does nothing.
 func (q *waitQueue) catchUp(c *Claim, outwaited bool) {
 	if !outwaited && q.watched.After(c.op.Watched) {
 		c.op.Watched = q.watched

@@ -10,7 +10,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// The first request in a queue polls for the others. Those polls don't cover the time before a request joined.
+// The first request in a queue polls for the others. Those polls don't cover the time before a
+// request joined.
 func TestQueuedRequestClaimsOnlyIfItMissedNoRecord(t *testing.T) {
 	for unwatched, want := range map[time.Duration]string{0: "claimed", ttl: "store_unavailable"} {
 		withStore(t, func(t *testing.T, store driver.Store) {

@@ -7,7 +7,8 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-// A stored table may list PUT for a webhook route that does not guard it. That request goes to the catch-all route.
+// A stored table may list PUT for a webhook route that does not guard it. That request goes to the
+// catch-all route.
 func TestWebhookPresetMethodsChangeNoKeys(t *testing.T) {
 	hook := policy.DefaultRule()
 	hook.Name = "hook"

@@ -6,9 +6,10 @@ import (
 	"idemproxy/internal/router"
 )
 
-// RevertedRoutes returns the names of the routes that have lost their version or returned to an earlier one, while
-// keys of the abandoned version may be alive, as of the latest Sync. That is not a mismatch, because a rollback must
-// start, and because an old instance in a rolling update looks the same.
+// RevertedRoutes returns the names of the routes that have lost their version or returned to an
+// earlier one, while keys of the abandoned version may be alive, as of the latest Sync. That is not
+// a mismatch, because a rollback must start, and because an old instance in a rolling update looks
+// the same.
 func (c *Checker) RevertedRoutes() (names []string) {
 	own := newRouter(c.own.Routes)
 	var earlier []*router.Router

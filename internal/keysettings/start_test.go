@@ -31,8 +31,9 @@ func check(t *testing.T, s driver.Store, all []policy.Rule) []Mismatch {
 	return mismatches
 }
 
-// Each step is a configuration that starts. A suffix says that its start is "blocked", that it serves "unchecked"
-// because the store was down, or that its entry is "unmarked", as in a store that predates the field Intact.
+// Each step is a configuration that starts. A suffix says that its start is "blocked", that it
+// serves "unchecked" because the store was down, or that its entry is "unmarked", as in a store
+// that predates the field Intact.
 func TestStarts(t *testing.T) {
 	for name, steps := range map[string][]string{
 		"identity added":            {"a", "a identity!blocked", "a identity!blocked", "a", "a identity v2"},
@@ -121,7 +122,8 @@ func named(all []policy.Rule, name string) *policy.Rule {
 
 // keep follows a message's first remedy.
 func keep(t *testing.T, message string, before, after []policy.Rule) []policy.Rule {
-	if strings.Contains(message, "leave these requests on route") { // restore a deleted route, or remove an added one
+	// restore a deleted route, or remove an added one
+	if strings.Contains(message, "leave these requests on route") {
 		return append(after[:1], before[1:]...)
 	}
 	if strings.Contains(message, "and the routes whose requests") {

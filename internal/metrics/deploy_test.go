@@ -53,8 +53,8 @@ func read(t *testing.T, file string) string {
 }
 
 // TestAlertsHaveRunbooks checks that every alert describes its impact, suggests a first step, and
-// links to an existing heading in docs/operations/troubleshooting.md. Whether the alerts fire is tested by
-// deploy/prometheus/rules_test.yaml (run "make lint").
+// links to an existing heading in docs/operations/troubleshooting.md. Whether the alerts fire is
+// tested by deploy/prometheus/rules_test.yaml (run "make lint").
 func TestAlertsHaveRunbooks(t *testing.T) {
 	page := read(t, "../../docs/operations/troubleshooting.md")
 	anchors := headingAnchors(page)

@@ -1,6 +1,6 @@
 // Package metrics defines idemproxy's Prometheus metrics. It keeps all collectors in a private
-// registry. Callers update a simple metric through an exported field, and call a method for an event
-// that affects several metrics or needs a conversion.
+// registry. Callers update a simple metric through an exported field, and call a method for an
+// event that affects several metrics or needs a conversion.
 //
 // Label values come only from fixed lists in this package and from configured rule names, never
 // from a client, an upstream, or a store. The configuration therefore determines the cardinality.

@@ -12,15 +12,16 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Metrics holds all collectors of a process, which their help texts describe. It is safe for concurrent
-// use, and recording an event takes tens of nanoseconds.
+// Metrics holds all collectors of a process, which their help texts describe. It is safe for
+// concurrent use, and recording an event takes tens of nanoseconds.
 type Metrics struct {
 	Buffered, MaxBuffered, ClientMemory, MaxClientMemory prometheus.Gauge
 	KeySettingsMismatches                                prometheus.Gauge
 	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
 	RecordSizes                                          prometheus.Observer
-	Reloads                                              Counters // by ReloadSuccess, ReloadRejected, or ReloadUnchanged
+	// by ReloadSuccess, ReloadRejected, or ReloadUnchanged
+	Reloads Counters
 
 	registry                                *prometheus.Registry
 	notReady, storeDown, unacknowledgedLoss prometheus.Gauge

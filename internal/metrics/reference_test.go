@@ -16,8 +16,8 @@ import (
 	"idemproxy/internal/metrics"
 )
 
-// entries returns the metrics in the order in which they appear in docs/reference/metrics.md, each with
-// an optional note that follows its help text. An entry that starts with # is a heading.
+// entries returns the metrics in the order in which they appear in docs/reference/metrics.md, each
+// with an optional note that follows its help text. An entry that starts with # is a heading.
 func entries() [][2]string {
 	return [][2]string{
 		{"# Requests"},
@@ -144,7 +144,8 @@ func labels(family *dto.MetricFamily) string {
 	return strings.Join(names, "; ")
 }
 
-// TestMetricsReference checks that docs/reference/metrics.md documents exactly the registered metrics.
+// TestMetricsReference checks that docs/reference/metrics.md documents exactly the registered
+// metrics.
 func TestMetricsReference(t *testing.T) {
 	ours := registered(t)
 	var b strings.Builder
@@ -170,7 +171,8 @@ func TestMetricsReference(t *testing.T) {
 	golden(t, "../../docs/reference/metrics.md", b.String())
 }
 
-// golden compares the contents of file with want. `make generate` sets UPDATE_GOLDEN to rewrite the file.
+// golden compares the contents of file with want. `make generate` sets UPDATE_GOLDEN to rewrite the
+// file.
 func golden(t *testing.T, file, want string) {
 	t.Helper()
 	if os.Getenv("UPDATE_GOLDEN") != "" {

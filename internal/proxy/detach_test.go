@@ -42,8 +42,8 @@ func (b strictBody) Read(p []byte) (int, error) {
 	return b.ReadCloser.Read(p)
 }
 
-// In each case, the upstream calls leave to make the client cancel its request. The call returns once
-// the proxy's handler has returned.
+// In each case, the upstream calls leave to make the client cancel its request. The call returns
+// once the proxy's handler has returned.
 func TestDetachedExecution(t *testing.T) {
 	large := strings.Repeat("x", 3<<20)
 	small := func(w http.ResponseWriter, leave func()) {

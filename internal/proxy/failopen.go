@@ -12,12 +12,12 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// failOpen is the storePolicy for "on_store_failure: pass-through". If the store fails, the request is
-// forwarded unguarded. It still waits for a pause, the upstream, and its turn, because it needs the
-// service either way.
+// failOpen is the storePolicy for "on_store_failure: pass-through". If the store fails, the request
+// is forwarded unguarded. It still waits for a pause, the upstream, and its turn, because it needs
+// the service either way.
 //
-// Once the request has found its key in use, forwarding it would repeat the operation. From then on,
-// it fails closed.
+// Once the request has found its key in use, forwarding it would repeat the operation. From then
+// on, it fails closed.
 type failOpen struct {
 	closed    failClosed
 	keyInUse  bool
@@ -36,7 +36,8 @@ func (f *failOpen) claim() dedup.Decision {
 	ctx := context.Background()
 	usual, failing := f.closed.waits.ClaimsFail()
 	if failing && f.hasWaited && !f.keyInUse {
-		// The request must not spend its turn on a timeout. It still has to try, because the store may just have recovered.
+		// The request must not spend its turn on a timeout. It still has to try, because the store
+		// may just have recovered.
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, usual)
 		defer cancel()
@@ -77,8 +78,9 @@ func (x *exchange) failOpen(failure dedup.Decision) {
 // failsOpen reports whether requests are forwarded unguarded during a store outage.
 func (rt *route) failsOpen() bool { return rt.rule.OnStoreFailure == policy.StorePassThrough }
 
-// forwardsAfter reports whether d is a store failure that the route answers by forwarding the request unguarded.
-// If the failed call had already found the key, forwarding would repeat the operation, so it reports false.
+// forwardsAfter reports whether d is a store failure that the route answers by forwarding the
+// request unguarded. If the failed call had already found the key, forwarding would repeat the
+// operation, so it reports false.
 func (rt *route) forwardsAfter(d dedup.Decision) bool {
 	return rt.failsOpen() && d.Rejects(rejection.StoreUnavailable) && !errors.Is(d.Rejection.Err, driver.ErrExists)
 }

@@ -32,7 +32,8 @@ func TestTargetIsPreserved(t *testing.T) {
 				request = strings.Replace(request, "Idempotency-Key", "X-Other", 1)
 			}
 			want := target
-			if strings.HasPrefix(target, "//") { // net/http always re-escapes a path that starts with //
+			// net/http always re-escapes a path that starts with //
+			if strings.HasPrefix(target, "//") {
 				want = strings.NewReplacer("|", "%7C", "ä", "%C3%A4").Replace(target)
 			}
 			if res, body := f.send(request); res.StatusCode != 200 || got != want {

@@ -111,7 +111,8 @@ func TestKeyedGETIsNeverResent(t *testing.T) {
 			}
 			f := newTestProxy(t, o)
 			attempts, page := 0, ""
-			// The idle connection may expire before the request is sent. On a new one, each attempt executes once.
+			// The idle connection may expire before the request is sent. On a new one, each attempt
+			// executes once.
 			testenv.Eventually(t, "a request is sent on a keep-alive connection", func() bool {
 				// Wait until the transport trusts the upstream enough to reuse connections.
 				for previous, address := "none", ""; address != previous; time.Sleep(10 * time.Millisecond) {

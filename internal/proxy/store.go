@@ -16,15 +16,15 @@ type storePolicy interface {
 	peek() dedup.Decision
 	// claim asks the ledger for a claim, without waiting for anything else.
 	claim() dedup.Decision
-	// beforeWait is called if the request has met an obstacle, and peek has found its key free or has
-	// failed. It returns either that obstacle, or None and a store failure.
+	// beforeWait is called if the request has met an obstacle, and peek has found its key free or
+	// has failed. It returns either that obstacle, or None and a store failure.
 	beforeWait(peeked dedup.Decision, o admission.Obstacle) (dedup.Decision, admission.Obstacle)
 	// afterFailure returns the step that follows a store_unavailable rejection.
 	afterFailure(dedup.Decision) step
 }
 
-// failClosed is the storePolicy that never forwards a request without a claim. The request waits for
-// a store that may recover, and is otherwise rejected.
+// failClosed is the storePolicy that never forwards a request without a claim. The request waits
+// for a store that may recover, and is otherwise rejected.
 type failClosed struct{ *exchange }
 
 func newFailClosed(x *exchange) storePolicy { return failClosed{x} }

@@ -20,7 +20,8 @@ func (unreadableStore) Get(context.Context, driver.ID) (driver.Entry, error) {
 	return driver.Entry{}, errors.New("the store is down")
 }
 
-// upstream_unreachable tells the client that its key is free, which the proxy can't know without the store.
+// upstream_unreachable tells the client that its key is free, which the proxy can't know without
+// the store.
 func TestOutageOfBothUpstreamAndStore(t *testing.T) {
 	t.Parallel()
 	o := options(serve(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }), ruleFor("/pay", func(*policy.Rule) {}))

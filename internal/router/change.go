@@ -48,8 +48,8 @@ type Handover struct {
 type Change struct {
 	Handover
 	Settings []string // those that differ; never empty
-	// Merged means that Next also gets the requests of another old route, whose key settings differ from Old's.
-	// No edit of Next can then keep the keys of both.
+	// Merged means that Next also gets the requests of another old route, whose key settings differ
+	// from Old's. No edit of Next can then keep the keys of both.
 	Merged bool
 }
 
@@ -68,13 +68,14 @@ func (rs *Router) KeyChanges(after *Router) (changes []Change) {
 	return changes
 }
 
-// VersionChanges returns the handovers to a route with another version, whether or not that is deliberate.
+// VersionChanges returns the handovers to a route with another version, whether or not that is
+// deliberate.
 func (rs *Router) VersionChanges(after *Router) []Handover {
 	return rs.handovers(after, func(old, next *policy.Rule) bool { return old.Version != next.Version })
 }
 
-// changedSettings is like policy.Rule.ChangesKeys. But if old was deleted, a version that next already had is
-// no sign that the operator wants to discard old's keys.
+// changedSettings is like policy.Rule.ChangesKeys. But if old was deleted, a version that next
+// already had is no sign that the operator wants to discard old's keys.
 func (rs *Router) changedSettings(after *Router, old, next *policy.Rule) []string {
 	if old.Version == next.Version || after.named(old.Name) != nil {
 		return old.ChangesKeys(next)
@@ -132,8 +133,8 @@ func (c Change) remedy() string {
 	return fmt.Sprintf("To keep the keys, %s. To discard them, %s. If you have sent only test requests, a new version is harmless. Otherwise, it lets completed and held keys run again, so first read %s", keep, discard, procedure)
 }
 
-// handovers returns the pairs of an old and a next route that enforce the same request and satisfy match. It
-// finds these pairs by routing sample requests, so the routes' names don't matter.
+// handovers returns the pairs of an old and a next route that enforce the same request and satisfy
+// match. It finds these pairs by routing sample requests, so the routes' names don't matter.
 func (rs *Router) handovers(after *Router, match func(old, next *policy.Rule) bool) (found []Handover) {
 	for _, a := range rs.all {
 		for _, b := range after.all {

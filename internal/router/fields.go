@@ -35,7 +35,8 @@ func appendNameKey(key []byte, name string) []byte {
 	return key
 }
 
-// plainHeaderName replaces any punctuation in a header's name with hyphens, and may change its case.
+// plainHeaderName replaces any punctuation in a header's name with hyphens, and may change its
+// case.
 func plainHeaderName(name string) string {
 	if policy.HasOtherPunctuation(name) {
 		return policy.FoldHeaderName(name)
@@ -162,7 +163,8 @@ func (rs *Router) scanHeader(seen Fields, h http.Header) {
 		}
 		for _, value := range values {
 			record(group, field{name, unquote(value), false})
-			if strings.ContainsAny(value, ",;") { // the value is a list or has parameters such as charset=utf-8
+			// the value is a list or has parameters such as charset=utf-8
+			if strings.ContainsAny(value, ",;") {
 				for element := range strings.FieldsFuncSeq(value, func(c rune) bool { return c == ',' || c == ';' }) {
 					record(group, field{name, unquote(element), true})
 				}

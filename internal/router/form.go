@@ -106,8 +106,8 @@ func lenientUnescape(s string) string {
 	return string(b[:n])
 }
 
-// scanMultipart searches a multipart form as leniently as PHP does. Any line that begins with two hyphens
-// ends a part, because many clients quote the boundary incorrectly.
+// scanMultipart searches a multipart form as leniently as PHP does. Any line that begins with two
+// hyphens ends a part, because many clients quote the boundary incorrectly.
 func (rs *Router) scanMultipart(seen Fields, form string) {
 	for part := range strings.SplitSeq(form, "\n--") {
 		header, value, ok := cutEmptyLine(part)

@@ -18,7 +18,8 @@ var normalizations = []func(string) string{
 	withoutUserAndHost,
 	withoutParameters,
 	func(p string) string { return resolveDots(withoutParameters(p)) },
-	func(p string) string { return strings.TrimSuffix(p, "\n") }, // in many regular expression engines, $ matches before a trailing newline
+	// in many regular expression engines, $ matches before a trailing newline
+	func(p string) string { return strings.TrimSuffix(p, "\n") },
 	keepDots,
 }
 
@@ -108,7 +109,8 @@ func withoutAuthority(p string) string {
 }
 
 // withoutUserAndHost strips the start of //user@host/path, as url.parse does in Node.js. That
-// function also ends the host at a percent sign, so //user@host%70ay has the path %70ay, which decodes to "pay".
+// function also ends the host at a percent sign, so //user@host%70ay has the path %70ay, which
+// decodes to "pay".
 func withoutUserAndHost(p string) string {
 	rest, ok := strings.CutPrefix(p, "//")
 	authority, _, _ := strings.Cut(rest, "/")

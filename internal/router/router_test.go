@@ -114,7 +114,8 @@ func TestRoutesMostSpecificWins(t *testing.T) {
 		"/api/orders/{id}/refunds": {"POST /api/orders/1/refunds"},
 		"PUT /only":                {"PUT /only"},
 		"POST /only":               {"POST /only"},
-		"":                         {"GET /api/orders/1", "POST /webhooks/x", "POST /webhooks//%78", "POST /api/import.csv"}, // a rule that is off exempts its paths
+		// a rule that is off exempts its paths
+		"": {"GET /api/orders/1", "POST /webhooks/x", "POST /webhooks//%78", "POST /api/import.csv"},
 	}
 	wantMatches(t, rules, want)
 	slices.Reverse(rules) // the order of the rules must not matter
@@ -139,7 +140,8 @@ func TestMatchHost(t *testing.T) {
 }
 
 // A path with %2F is guarded if it matches an enforcing rule under either interpretation: %2F as a
-// separator, or as part of a segment. An application may also decode %2F after its server has normalized the path.
+// separator, or as part of a segment. An application may also decode %2F after its server has
+// normalized the path.
 func TestMatchEscapedSlash(t *testing.T) {
 	for _, other := range []policy.Rule{ruleFor("/", withMode(policy.ModeOff)), ruleFor("/"), ruleFor("/{rest...}")} {
 		wantMatches(t, []policy.Rule{other, ruleFor("/orders/{id}"), ruleFor("/payments")}, map[string][]string{

@@ -34,8 +34,8 @@ func checkTarget(r *http.Request) *rejection.Rejection {
 	return nil
 }
 
-// endsWithNoBreakSpace reports whether target ends with an unencoded byte 0xA0 that can't belong to a multibyte
-// character. Express on Node.js 18 trims that byte as white space.
+// endsWithNoBreakSpace reports whether target ends with an unencoded byte 0xA0 that can't belong to
+// a multibyte character. Express on Node.js 18 trims that byte as white space.
 func endsWithNoBreakSpace(target string) bool {
 	end := len(target)
 	for end > 0 && target[end-1] == 0xA0 {

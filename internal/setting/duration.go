@@ -25,8 +25,8 @@ func ParseDuration(text string) (time.Duration, error) {
 	return time.Duration(days)*day + d, err
 }
 
-// FormatDuration formats d exactly, in a form that ParseDuration accepts. It omits trailing zero units,
-// and uses days from two days on: 1m30s, 24h, 30d.
+// FormatDuration formats d exactly, in a form that ParseDuration accepts. It omits trailing zero
+// units, and uses days from two days on: 1m30s, 24h, 30d.
 func FormatDuration(d time.Duration) string {
 	if d >= 2*day {
 		days := strconv.Itoa(int(d/day)) + "d"
@@ -45,8 +45,8 @@ func FormatDuration(d time.Duration) string {
 	return s
 }
 
-// FormatRounded is like FormatDuration, but rounds a measured duration to at most two units: 1.2ms, 5m3s,
-// 23h59m, 30d.
+// FormatRounded is like FormatDuration, but rounds a measured duration to at most two units: 1.2ms,
+// 5m3s, 23h59m, 30d.
 func FormatRounded(d time.Duration) string {
 	unit := 100 * time.Microsecond
 	switch {

@@ -17,8 +17,8 @@ const hiddenSecret = "[hidden]"
 // Reveal returns the unredacted value.
 func (s Secret) Reveal() string { return string(s) }
 
-// OrFile returns s if path is empty. Otherwise, it reads the secret from that file, stripping a byte
-// order mark and trailing newlines.
+// OrFile returns s if path is empty. Otherwise, it reads the secret from that file, stripping a
+// byte order mark and trailing newlines.
 func (s Secret) OrFile(path string) (Secret, error) {
 	if path == "" {
 		return s, nil

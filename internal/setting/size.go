@@ -26,8 +26,8 @@ var sizeUnits = []struct {
 	bytes  Size
 }{{"GiB", GiB}, {"MiB", MiB}, {"KiB", KiB}, {"B", 1}}
 
-// UnmarshalText implements encoding.TextUnmarshaler. It rejects negative numbers, fractions, unknown
-// units, and values that overflow int64.
+// UnmarshalText implements encoding.TextUnmarshaler. It rejects negative numbers, fractions,
+// unknown units, and values that overflow int64.
 func (s *Size) UnmarshalText(text []byte) error {
 	digits, unit := string(text), Size(1)
 	for _, u := range sizeUnits {
@@ -44,7 +44,8 @@ func (s *Size) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// OrMemoryShare returns s if s is positive, and otherwise a quarter of the container's memory, up to 256 MiB.
+// OrMemoryShare returns s if s is positive, and otherwise a quarter of the container's memory, up
+// to 256 MiB.
 func (s Size) OrMemoryShare() Size {
 	if s > 0 {
 		return s

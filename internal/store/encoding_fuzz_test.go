@@ -30,7 +30,8 @@ func allEncodings(t testing.TB) (all []*encoded) {
 func checkRoundTrip(t *testing.T, encodings []*encoded, data []byte) {
 	t.Helper()
 	for i, writer := range encodings {
-		_, _ = writer.decode("id", data, maxDecompressed) // arbitrary stored bytes must not cause a panic
+		// arbitrary stored bytes must not cause a panic
+		_, _ = writer.decode("id", data, maxDecompressed)
 		stored := writer.encode("id", driver.Recorded, data)
 		if len(writer.ring) > 0 && len(stored) < len(data) {
 			t.Fatalf("writer %d compressed %d bytes to %d before it encrypted them", i, len(data), len(stored))

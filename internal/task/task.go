@@ -28,8 +28,8 @@ func NewGroup(log *zap.Logger) *Group {
 	return &Group{log: log, ctx: ctx, cancel: cancel}
 }
 
-// Go runs f in a new goroutine, with a context that Cancel and Shutdown cancel. A panic in f is logged
-// and does not crash the process.
+// Go runs f in a new goroutine, with a context that Cancel and Shutdown cancel. A panic in f is
+// logged and does not crash the process.
 func (g *Group) Go(f func(context.Context)) {
 	g.running.Add(1)
 	go func() {
@@ -45,8 +45,8 @@ func (g *Group) Wait(ctx context.Context) { g.running.Wait(ctx) }
 // Cancel cancels the context of all tasks, including those that start later.
 func (g *Group) Cancel() { g.cancel() }
 
-// Shutdown waits until all tasks have returned or ctx is done. It then cancels the remaining tasks and
-// gives them one second to log their unfinished work.
+// Shutdown waits until all tasks have returned or ctx is done. It then cancels the remaining tasks
+// and gives them one second to log their unfinished work.
 func (g *Group) Shutdown(ctx context.Context) {
 	g.Wait(ctx)
 	g.cancel()

@@ -52,7 +52,8 @@ func (t *Tracer) Start(r *http.Request, rule *policy.Rule) *Span {
 	}
 	method := strings.ToUpper(r.Method) // rules list methods in uppercase
 	if !slices.Contains(rule.Methods, method) {
-		method = "_OTHER" // matched through a method override; _OTHER is OpenTelemetry's placeholder
+		// matched through a method override; _OTHER is OpenTelemetry's placeholder
+		method = "_OTHER"
 	}
 	ctx, s := t.tracer.Start(ctx, method+" "+rule.Path, trace.WithSpanKind(trace.SpanKindServer), trace.WithAttributes(
 		attribute.String("http.request.method", method),
@@ -90,7 +91,8 @@ func (s *Span) Inject(h http.Header) {
 // collector.
 func (s *Span) End(err error) { s.EndWithStatus(0, err != nil) }
 
-// EndWithStatus ends the span of an HTTP request. The status argument is 0 if there was no response.
+// EndWithStatus ends the span of an HTTP request. The status argument is 0 if there was no
+// response.
 func (s *Span) EndWithStatus(status int, failed bool) {
 	if s == nil {
 		return
@@ -128,8 +130,8 @@ func (s *Span) EndRequest(status int, outcome, code, keyHash, unknownCause strin
 	s.span.End()
 }
 
-// TraceID returns the hexadecimal ID of the trace that a request belongs to, or "" if there is none. If
-// tracing is disabled, s is nil, and the ID comes from a valid traceparent header.
+// TraceID returns the hexadecimal ID of the trace that a request belongs to, or "" if there is
+// none. If tracing is disabled, s is nil, and the ID comes from a valid traceparent header.
 func TraceID(s *Span, r *http.Request) string {
 	var parent trace.SpanContext
 	switch {

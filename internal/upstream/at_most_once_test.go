@@ -224,7 +224,8 @@ func TestAtMostOnceOverHTTP2(t *testing.T) {
 					for _, inMemory := range []bool{true, false} {
 						u := connect(t, url, func(c *Config) { c.ConnectTimeout = time.Second })
 						streams.Store(0)
-						// A body could still be unsent when the response arrives, which would prevent reuse.
+						// A body could still be unsent when the response arrives, which would
+						// prevent reuse.
 						if status, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "")); err != nil || status != 204 {
 							t.Fatal(status, err)
 						}

@@ -309,8 +309,8 @@ func TestPinnedConnectionEndsWithClient(t *testing.T) {
 	}
 }
 
-// A canceled request resets its connection, which leaves no port in TIME_WAIT. An upgraded connection
-// is closed normally, so that the client's last message arrives.
+// A canceled request resets its connection, which leaves no port in TIME_WAIT. An upgraded
+// connection is closed normally, so that the client's last message arrives.
 func TestCancellationClosesConnection(t *testing.T) {
 	for upgrade, want := range map[string]error{"": syscall.ECONNRESET, "websocket": io.EOF} {
 		ctx, cancel := context.WithCancel(t.Context())

@@ -19,8 +19,9 @@ type http1 struct {
 	upstream *Upstream
 	tls      *tls.Config // nil for plaintext
 
-	mu           sync.Mutex
-	passedTrials int     // number of consecutive connections that stayed open for trialPeriod; see http1.put
+	mu sync.Mutex
+	// number of consecutive connections that stayed open for trialPeriod; see http1.put
+	passedTrials int
 	idle         []*conn // LIFO: the most recently used connection is last
 }
 
@@ -47,7 +48,8 @@ func (h *http1) RoundTrip(req *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 	}
-	// Connect on another goroutine. Dialing would double the stack of this one, which may then wait for hours.
+	// Connect on another goroutine. Dialing would double the stack of this one, which may then wait
+	// for hours.
 	var (
 		c          *conn
 		err        error

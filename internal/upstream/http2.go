@@ -25,8 +25,9 @@ const http2Backoff = 50 * time.Millisecond
 // such requests would require knowing each server's limits.
 //
 // The transport retries a request only if no stream was opened for it or the upstream refused the
-// stream. http.Transport does the same, but it cannot rewind most bodies, and its errors do not show
-// whether the request was processed. Its pool also sends requests before the server preface has arrived.
+// stream. http.Transport does the same, but it cannot rewind most bodies, and its errors do not
+// show whether the request was processed. Its pool also sends requests before the server preface
+// has arrived.
 type http2 struct {
 	upstream *Upstream
 	tls      *tls.Config // nil for h2c
@@ -68,7 +69,8 @@ func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 }
 
-// send makes one attempt. If it fails, retry reports whether another attempt is safe and may succeed.
+// send makes one attempt. If it fails, retry reports whether another attempt is safe and may
+// succeed.
 func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry bool, err error) {
 	ctx := req.Context()
 	s := &stream{pool: h, conn: c}
@@ -78,7 +80,8 @@ func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry
 	}
 	res, err = c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	switch {
-	case err == nil && !isValidStatus(res.StatusCode): // http.Transport accepts these, but http.ResponseWriter panics on them
+	case err == nil && !isValidStatus(res.StatusCode):
+		// http.Transport accepts these, but http.ResponseWriter panics on them
 		_ = res.Body.Close()
 		return nil, false, fmt.Errorf("unexpected response: HTTP/2, status %d", res.StatusCode)
 	case err == nil:
@@ -121,8 +124,9 @@ func (h *http2) reserve(req *http.Request) (*http2Conn, error) {
 		return nil, err // don't waste a connection
 	}
 	for c := h.pop(); c != nil; c = h.pop() {
-		// Reserve fails only after net/http's read loop has seen a close or a GOAWAY frame. That loop can lag
-		// on a busy machine, so also discard a connection whose socket is closed or has unread data.
+		// Reserve fails only after net/http's read loop has seen a close or a GOAWAY frame. That
+		// loop can lag on a busy machine, so also discard a connection whose socket is closed or
+		// has unread data.
 		if time.Until(c.retireAt) <= 0 || !isQuiet(c.socket) {
 			_ = c.Close()
 			continue

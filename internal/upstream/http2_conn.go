@@ -14,9 +14,9 @@ import (
 	"idemproxy/internal/task"
 )
 
-// maxFrameSize is the size of the largest frame in either direction. It is the protocol's default and
-// minimum. Each upload holds a buffer as large as the server's frame size, up to 512 KiB with Go or
-// nginx, and net/http has no setting for that. Sending smaller frames is always allowed.
+// maxFrameSize is the size of the largest frame in either direction. It is the protocol's default
+// and minimum. Each upload holds a buffer as large as the server's frame size, up to 512 KiB with
+// Go or nginx, and net/http has no setting for that. Sending smaller frames is always allowed.
 const maxFrameSize = 16 << 10
 
 // An http2Conn is an HTTP/2 connection that serves one request at a time.
@@ -96,7 +96,8 @@ func (h *http2) handshake(ctx context.Context, conn net.Conn) (*http.ClientConn,
 	if err != nil {
 		return nil, err
 	}
-	_ = c.Reserve() // keeps the idle timeout from closing the connection; failures are reported below
+	// keeps the idle timeout from closing the connection; failures are reported below
+	_ = c.Reserve()
 	select {
 	case err = <-preface.result:
 	case <-ctx.Done():
@@ -111,8 +112,9 @@ func (h *http2) handshake(ctx context.Context, conn net.Conn) (*http.ClientConn,
 
 // A prefaceConn reports on its result channel whether the server's HTTP/2 preface arrived. It sends
 // nil on success, or an error if the connection fails first. A second call to Read implies a valid
-// preface, because the HTTP/2 client stops reading after an invalid one. It also lowers the server's
-// frame size. TestNetHTTPStopsReadingAfterInvalidPreface and TestHTTP2UploadBufferIsSmall check both.
+// preface, because the HTTP/2 client stops reading after an invalid one. It also lowers the
+// server's frame size. TestNetHTTPStopsReadingAfterInvalidPreface and TestHTTP2UploadBufferIsSmall
+// check both.
 type prefaceConn struct {
 	net.Conn
 	hasRead bool
@@ -141,7 +143,8 @@ func (c *prefaceConn) Close() error {
 	return c.Conn.Close()
 }
 
-// replaceSetting changes the value of a setting, if b starts with a SETTINGS frame that contains it.
+// replaceSetting changes the value of a setting, if b starts with a SETTINGS frame that contains
+// it.
 func replaceSetting(b []byte, id h2.SettingID, value uint32) {
 	const settingSize = 6
 	if len(b) < frameHeaderSize || h2.FrameType(b[3]) != h2.FrameSettings {

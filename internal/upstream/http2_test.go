@@ -21,8 +21,8 @@ import (
 
 type connKey struct{}
 
-// forEachHTTP2 runs test against an h2c server and a TLS server. Both respond with the address of the
-// connection, unless handle, which may be nil, has written a response.
+// forEachHTTP2 runs test against an h2c server and a TLS server. Both respond with the address of
+// the connection, unless handle, which may be nil, has written a response.
 func forEachHTTP2(t *testing.T, handle http.HandlerFunc, test func(t *testing.T, u *Upstream, open *atomic.Int32), change ...func(*Config)) {
 	t.Helper()
 	for _, scheme := range []string{"h2c", "https"} {
@@ -180,8 +180,8 @@ func TestHTTP2ConnectionIsNotReusedAfterTrouble(t *testing.T) {
 	})
 }
 
-// A request that net/http rejects is not retried. The connect timeout is long, so that retries would
-// last until the request's deadline.
+// A request that net/http rejects is not retried. The connect timeout is long, so that retries
+// would last until the request's deadline.
 func TestHTTP2InvalidRequestIsNotRetried(t *testing.T) {
 	forEachHTTP2(t, nil, func(t *testing.T, u *Upstream, _ *atomic.Int32) {
 		for _, value := range []string{"a\x00b", strings.Repeat("x", 2<<20)} {
@@ -262,8 +262,9 @@ func TestHTTP2RetriesIfNewConnectionHasClosed(t *testing.T) {
 	})
 }
 
-// A request must not be sent on an idle connection that the upstream has closed, even if net/http has
-// not noticed yet. With GOMAXPROCS=1, the next request usually starts before net/http's read loop runs.
+// A request must not be sent on an idle connection that the upstream has closed, even if net/http
+// has not noticed yet. With GOMAXPROCS=1, the next request usually starts before net/http's read
+// loop runs.
 func TestHTTP2ClosedIdleConnectionIsNotReused(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	conns := make(chan net.Conn, 1)

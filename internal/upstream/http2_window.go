@@ -12,8 +12,9 @@ import (
 	"idemproxy/internal/budget"
 )
 
-// The receive window limits both how much of a response is buffered while its client is not reading,
-// and how much arrives per round trip. It starts small, and grows while the response is being read.
+// The receive window limits both how much of a response is buffered while its client is not
+// reading, and how much arrives per round trip. It starts small, and grows while the response is
+// being read.
 const (
 	minWindow = 64 << 10
 	maxWindow = 4 << 20 // the default of net/http
@@ -50,7 +51,8 @@ type windowConn struct {
 	pending int64   // part of growth that the server has not been told about
 }
 
-// reset returns the window's growth to the budget, and starts a new window for owner, which may be nil.
+// reset returns the window's growth to the budget, and starts a new window for owner, which may be
+// nil.
 func (c *windowConn) reset(owner *stream) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -59,7 +61,8 @@ func (c *windowConn) reset(owner *stream) {
 }
 
 // grow is called when n bytes of s have been read. Beyond the first minWindow bytes, it widens the
-// window by as much, which doubles it in each round trip. One stream gets at most an eighth of the budget.
+// window by as much, which doubles it in each round trip. One stream gets at most an eighth of the
+// budget.
 func (c *windowConn) grow(s *stream, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,8 +99,8 @@ func (c *windowConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// endsWithStreamUpdate follows the frame boundaries in p, the next bytes on the connection. It reports
-// whether p ends with the last byte of a WINDOW_UPDATE frame for a stream.
+// endsWithStreamUpdate follows the frame boundaries in p, the next bytes on the connection. It
+// reports whether p ends with the last byte of a WINDOW_UPDATE frame for a stream.
 func (c *windowConn) endsWithStreamUpdate(p []byte) bool {
 	for len(p) > 0 {
 		if c.payload > 0 {

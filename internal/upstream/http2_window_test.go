@@ -54,7 +54,8 @@ func TestHTTP2WindowGrowsWithinBudget(t *testing.T) {
 	}
 }
 
-// An upload that looks like a WINDOW_UPDATE frame is not mistaken for one, however the writes are split.
+// An upload that looks like a WINDOW_UPDATE frame is not mistaken for one, however the writes are
+// split.
 func TestWindowConnFollowsFrames(t *testing.T) {
 	var update, all bytes.Buffer
 	h2.NewFramer(&update, nil).WriteWindowUpdate(1, 5)

@@ -12,9 +12,11 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// The tests in this file check error texts and other undocumented behavior of net/http, which a Go version may change.
+// The tests in this file check error texts and other undocumented behavior of net/http, which a Go
+// version may change.
 
-// firstStreamError returns net/http's error for the first stream of a connection, which the server ends by calling end.
+// firstStreamError returns net/http's error for the first stream of a connection, which the server
+// ends by calling end.
 func firstStreamError(t *testing.T, end func(net.Conn, uint32) bool) error {
 	t.Helper()
 	url, _ := serveHTTP2(t, func(c net.Conn, _ int, stream uint32) bool { return stream == 0 || end(c, stream) })
@@ -33,7 +35,8 @@ func firstStreamError(t *testing.T, end func(net.Conn, uint32) bool) error {
 	return err
 }
 
-// goAwayAtFirstStream is like goAway, but closes the connection only if the GOAWAY includes the first stream.
+// goAwayAtFirstStream is like goAway, but closes the connection only if the GOAWAY includes the
+// first stream.
 func goAwayAtFirstStream(last uint32, code byte, debug string) func(net.Conn, uint32) bool {
 	return func(c net.Conn, stream uint32) bool {
 		goAway(last, code, debug)(c, stream)

@@ -24,18 +24,22 @@ func TestResponses(t *testing.T) {
 	)
 	for _, test := range []struct {
 		name, method, response string
-		end                    string // how the server ends the connection after responding: "close", "reset", or "" to keep it open
-		status                 int    // 0 if RoundTrip should fail
-		body                   string
-		truncated              bool // reading the body fails
-		reused                 bool // the connection is reused for the next request
+		// how the server ends the connection after responding: "close", "reset", or "" to keep it
+		// open
+		end       string
+		status    int // 0 if RoundTrip should fail
+		body      string
+		truncated bool // reading the body fails
+		reused    bool // the connection is reused for the next request
 	}{
 		{name: "length", response: created, status: 201, body: "ok", reused: true},
 		{name: "chunked", response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", status: 200, body: "ok", reused: true},
 		{name: "empty", response: next, status: 200, reused: true},
-		{name: "204", response: "HTTP/1.1 204 No Content\r\n\r\n", status: 204}, // not reused immediately, because a stray body may follow
+		// not reused immediately, because a stray body may follow
+		{name: "204", response: "HTTP/1.1 204 No Content\r\n\r\n", status: 204},
 		{name: "204 with a length", response: "HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\n", status: 204},
-		{name: "304", response: "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n", status: 304}, // a stray body may follow
+		// a stray body may follow
+		{name: "304", response: "HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n", status: 304},
 		{name: "HEAD", method: "HEAD", response: "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", status: 200},
 		{name: "Connection: close", response: "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", status: 200, body: "ok"},
 		{name: "close-delimited", response: "HTTP/1.1 200 OK\r\n\r\nok", end: "close", status: 200, body: "ok"},
@@ -68,7 +72,8 @@ func TestResponses(t *testing.T) {
 				}
 				io.WriteString(c, test.response)
 				if test.end == "reset" {
-					<-read // wait for the client, because a reset would discard unread response bytes
+					// wait for the client, because a reset would discard unread response bytes
+					<-read
 					reset(c)
 				}
 				return test.end == ""

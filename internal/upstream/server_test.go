@@ -122,7 +122,9 @@ func connect(t *testing.T, url string, change ...func(*Config)) *Upstream {
 	}
 	t.Cleanup(u.Close)
 	if h := pool(u); h != nil {
-		h.passedTrials = requiredTrials // reuse connections immediately; TestServerClosesEveryConnection covers the trials in http1.put
+		// reuse connections immediately; TestServerClosesEveryConnection covers the trials in
+		// http1.put
+		h.passedTrials = requiredTrials
 	}
 	return u
 }

@@ -41,14 +41,15 @@ func (u unguarded) RoundTrip(req *http.Request) (*http.Response, error) {
 		return res, nil
 	}
 	if b.conn.writing != nil || res.ContentLength > int64(b.conn.reader.Buffered()) {
-		res.ContentLength = -1 // makes ReverseProxy flush after every write, even while the upload continues
+		// makes ReverseProxy flush after every write, even while the upload continues
+		res.ContentLength = -1
 	}
 	return res, nil
 }
 
-// PrefersBufferedBody reports whether the caller should read the body of req into memory and set GetBody
-// before it uses u.Unguarded. Buffering keeps a slow client from tying up the upstream and allows a retry on a
-// second connection if nothing was written to the first.
+// PrefersBufferedBody reports whether the caller should read the body of req into memory and set
+// GetBody before it uses u.Unguarded. Buffering keeps a slow client from tying up the upstream and
+// allows a retry on a second connection if nothing was written to the first.
 func (u *Upstream) PrefersBufferedBody(req *http.Request) bool {
 	plainHTTP1 := !u.h2c && u.tls == nil
 	small := 0 < req.ContentLength && req.ContentLength <= maxSmallBody

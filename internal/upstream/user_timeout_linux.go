@@ -10,6 +10,7 @@ import (
 // (RFC 5482).
 func setUserTimeout(_, _ string, socket syscall.RawConn) error {
 	return socket.Control(func(fd uintptr) {
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 30_000) // the default is about 15 minutes
+		// the default is about 15 minutes
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 30_000)
 	})
 }

@@ -203,7 +203,8 @@ func (c *conn) writeBody(req *http.Request) error {
 	case noBody(req):
 		return nil
 	}
-	n, err := io.CopyN(c.flushing(c.writer, req), req.Body, req.ContentLength+1) // the extra byte detects a body that is too long
+	// the extra byte detects a body that is too long
+	n, err := io.CopyN(c.flushing(c.writer, req), req.Body, req.ContentLength+1)
 	switch {
 	case err != nil && !errors.Is(err, io.EOF):
 		return err

@@ -130,8 +130,9 @@ func (s *shop) crashes(recoverOrders func([]order)) {
 	s.wantEachOrderOnce()
 }
 
-// interrupt sends inFlight orders and calls kill and restart once the proxy has forwarded all of them.
-// The first half are in the database by then, and the second half never reach the application.
+// interrupt sends inFlight orders and calls kill and restart once the proxy has forwarded all of
+// them. The first half are in the database by then, and the second half never reach the
+// application.
 func (s *shop) interrupt(name string, kill, restart func()) (orders []order) {
 	var pending []harness.Pending
 	sendHalf := func(executed bool) {
@@ -207,8 +208,8 @@ func (s *shop) wantEachOrderOnce() {
 	}
 }
 
-// With reconcile, the clients of executed orders recover from both crashes by retrying. The other orders stay
-// held, and only they need an operator.
+// With reconcile, the clients of executed orders recover from both crashes by retrying. The other
+// orders stay held, and only they need an operator.
 func TestApplicationCrashesAreReconciled(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, `on_unknown_outcome: reconcile, reconcile: {url: "/orders?ref={reference}", match: /ref, status: 201}`)
@@ -231,7 +232,8 @@ func TestApplicationCrashesAreReconciled(t *testing.T) {
 }
 
 // With hold, an operator reaches the same result by following "Resolve many keys" in
-// docs/operations/unknown-outcomes.md. The operator knows only what the export and the application report.
+// docs/operations/unknown-outcomes.md. The operator knows only what the export and the application
+// report.
 func TestApplicationCrashesAreResolvedByRunbook(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, "on_unknown_outcome: hold")

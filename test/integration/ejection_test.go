@@ -8,8 +8,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// Every instance gives the same 5xx for a key, so an nginx that retries it would eject them all. The
-// server option of the reverse proxy guide prevents that.
+// Every instance gives the same 5xx for a key, so an nginx that retries it would eject them all.
+// The server option of the reverse proxy guide prevents that.
 func TestNginxEjectsNoInstance(t *testing.T) {
 	t.Parallel()
 	// start returns a client of nginx, which balances two instances and retries their errors.

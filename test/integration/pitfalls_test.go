@@ -15,9 +15,11 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// These tests send the same requests to a service directly, through a mistaken configuration, and through the documented one.
+// These tests send the same requests to a service directly, through a mistaken configuration, and
+// through the documented one.
 
-// expectStatus sends a request to addr, which need not be a proxy's, and checks the response's status.
+// expectStatus sends a request to addr, which need not be a proxy's, and checks the response's
+// status.
 func expectStatus(t *testing.T, addr string, r harness.Request, status int) *harness.Response {
 	t.Helper()
 	res, err := harness.RoundTrip(addr, r)
@@ -168,7 +170,8 @@ func TestWebhookWithReplacedHostWarns(t *testing.T) {
 			}
 			if c.warnings > 0 {
 				p.AwaitLog(t, "request bypassed its route")
-				p.Send(t, stripeDelivery()).WantFresh(t, 201) // the other host's response did not complete the key
+				// the other host's response did not complete the key
+				p.Send(t, stripeDelivery()).WantFresh(t, 201)
 			}
 		})
 	}

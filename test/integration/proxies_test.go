@@ -49,7 +49,8 @@ listen all
   server next TO MORE
 `
 
-// Without --single-process, a worker would keep its connections open for a moment after nghttpx has exited.
+// Without --single-process, a worker would keep its connections open for a moment after nghttpx has
+// exited.
 var nghttpxProxy = otherProxy{name: "nghttpx HTTP2", program: "nghttpx", args: "--conf=DIR/config --single-process -fFROM;no-tls -bTO;;proto=h2", noWebSockets: true}
 
 var otherProxies = []otherProxy{
@@ -88,7 +89,8 @@ func readFile(t *testing.T, path string) string {
 	return string(text)
 }
 
-// guideSnippet returns the first group of pattern in the reverse proxy guide, with TO as idemproxy's address.
+// guideSnippet returns the first group of pattern in the reverse proxy guide, with TO as
+// idemproxy's address.
 func guideSnippet(t *testing.T, pattern string) string {
 	t.Helper()
 	m := regexp.MustCompile(pattern).FindStringSubmatch(readFile(t, "docs/guides/reverse-proxies.md"))
@@ -106,7 +108,8 @@ func documentedNginx(t *testing.T) otherProxy {
 	return otherProxy{name: "nginx", program: "nginx", args: "-e stderr -p DIR -c DIR/config", noHints: true, config: config}
 }
 
-// TestDocumentedNginxLocation runs the location block of the reverse proxy guide in front of idemproxy.
+// TestDocumentedNginxLocation runs the location block of the reverse proxy guide in front of
+// idemproxy.
 func TestDocumentedNginxLocation(t *testing.T) {
 	t.Parallel()
 	o := documentedNginx(t)
@@ -287,5 +290,6 @@ func TestH2CUpgradeIsNotForwarded(t *testing.T) {
 			t.Errorf("%s: upstream got %v, want no h2c upgrade headers", upgrade, got)
 		}
 	}
-	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Header: h2c}, 201) // Java's HttpClient sends these headers with every request
+	// Java's HttpClient sends these headers with every request
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Header: h2c}, 201)
 }

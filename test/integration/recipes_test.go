@@ -31,7 +31,8 @@ func find(t *testing.T, path, pattern string) string {
 	return m[1]
 }
 
-// rulesOf returns the defaults and routes of a configuration file, or of a guide's first configuration.
+// rulesOf returns the defaults and routes of a configuration file, or of a guide's first
+// configuration.
 func rulesOf(t *testing.T, path string) string {
 	t.Helper()
 	return find(t, path, "(?s)\n((?:defaults|routes):\n.*?)(?:```|$)")
@@ -52,7 +53,8 @@ func startRules(t *testing.T, rules, upstreamAddr string, env ...string) *harnes
 	return p.Launch("serve", "--config", p.ConfigFile)
 }
 
-// nodeCommand returns a command that runs a script of testdata/recipes with the installed npm packages.
+// nodeCommand returns a command that runs a script of testdata/recipes with the installed npm
+// packages.
 func nodeCommand(t *testing.T, script string, env ...string) *exec.Cmd {
 	t.Helper()
 	node := testenv.RequireProgram(t, "node")
@@ -87,7 +89,8 @@ func runNodeClient(t *testing.T, script string, env ...string) string {
 	return string(out)
 }
 
-// startCaddy starts Caddy in front of backend and returns its address. The options are subdirectives of reverse_proxy.
+// startCaddy starts Caddy in front of backend and returns its address. The options are
+// subdirectives of reverse_proxy.
 func startCaddy(t *testing.T, backend string, options ...string) string {
 	t.Helper()
 	addr, dir := testenv.FreeAddr(), t.TempDir()

@@ -9,16 +9,19 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// claimUpdates counts the renewals of claims, which include the note that a client has disconnected.
+// claimUpdates counts the renewals of claims, which include the note that a client has
+// disconnected.
 const claimUpdates = `store_duration_seconds_count{op="renew"}`
 
-// When nginx's proxy_read_timeout ends, nginx responds with 504 and closes its connection to idemproxy.
-// With default settings, the client's retry then waits for the first request and gets its response.
+// When nginx's proxy_read_timeout ends, nginx responds with 504 and closes its connection to
+// idemproxy. With default settings, the client's retry then waits for the first request and gets
+// its response.
 func TestRetryAfterGatewayTimeout(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Gated(g, harness.Created), harness.PaymentsRoute)
-	// Only the first attempt has a short timeout, so that the retry cannot time out on a busy machine.
+	// Only the first attempt has a short timeout, so that the retry cannot time out on a busy
+	// machine.
 	impatient := testenv.FreeAddr()
 	o := documentedNginx(t)
 	o.config = strings.Replace(o.config, "  server {", "  server { listen "+impatient+"; location / { proxy_pass http://next; proxy_set_header Host $http_host; proxy_read_timeout 2s; } }\n  server {", 1)
@@ -36,7 +39,8 @@ func TestRetryAfterGatewayTimeout(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// A retry takes the place of a client that has disconnected only if the gateway passes the disconnect on.
+// A retry takes the place of a client that has disconnected only if the gateway passes the
+// disconnect on.
 func TestRetryAfterDisconnectBehindGateways(t *testing.T) {
 	t.Parallel()
 	type starter func(t *testing.T, p *harness.Proxy) (addr string)
@@ -95,7 +99,8 @@ func TestRetryAfterDisconnectBehindGateways(t *testing.T) {
 	}
 }
 
-// checkRetryWaits checks that a retry of req, whose first attempt is abandoned and held at g, waits and gets the response.
+// checkRetryWaits checks that a retry of req, whose first attempt is abandoned and held at g, waits
+// and gets the response.
 func checkRetryWaits(t *testing.T, p *harness.Proxy, g *harness.Gate, req harness.Request) {
 	t.Helper()
 	p.AwaitMetricAtLeast(t, claimUpdates, 1)

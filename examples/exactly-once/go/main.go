@@ -1,4 +1,5 @@
-// Command go is a sample payments service that uses Once. It connects to DATABASE_URL and listens on PORT.
+// Command go is a sample payments service that uses Once. It connects to DATABASE_URL and listens
+// on PORT.
 package main
 
 import (

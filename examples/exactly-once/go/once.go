@@ -18,12 +18,14 @@ import (
 
 const operationHeader = "Idempotency-Operation"
 
-// Once runs next at most once for each operation ID, and otherwise repeats its committed response. Install it
-// directly after authentication, and before validation. caller names the authenticated client. Once reads the whole
-// body, so wrap it in http.MaxBytesHandler if requests can bypass the proxy.
+// Once runs next at most once for each operation ID, and otherwise repeats its committed response.
+// Install it directly after authentication, and before validation. caller names the authenticated
+// client. Once reads the whole body, so wrap it in http.MaxBytesHandler if requests can bypass the
+// proxy.
 //
-// next must use Tx for all its queries, and must neither commit nor roll back. A 4xx response undoes its writes and
-// is still committed as the result. After a 5xx response or a panic, nothing is committed.
+// next must use Tx for all its queries, and must neither commit nor roll back. A 4xx response
+// undoes its writes and is still committed as the result. After a 5xx response or a panic, nothing
+// is committed.
 func Once(db *sql.DB, caller func(*http.Request) string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		res, err := runOnce(db, caller(r), next, r)
@@ -77,7 +79,8 @@ func runOnce(db *sql.DB, caller string, next http.Handler, r *http.Request) (*re
 	return res, tx.Commit()
 }
 
-// lock waits for any other attempt of the operation, and returns its result, whose status is 0 if there is none.
+// lock waits for any other attempt of the operation, and returns its result, whose status is 0 if
+// there is none.
 func lock(ctx context.Context, tx *sql.Tx, id, digest string) (*result, error) {
 	if _, err := tx.ExecContext(ctx, "INSERT INTO operations (id, digest) VALUES ($1, $2) ON CONFLICT DO NOTHING", id, digest); err != nil {
 		return nil, err
@@ -94,7 +97,8 @@ func lock(ctx context.Context, tx *sql.Tx, id, digest string) (*result, error) {
 	return &res, json.Unmarshal([]byte(header), &res.header)
 }
 
-// execute calls handle, which writes to res, in a savepoint. It stores res unless its status is a 5xx.
+// execute calls handle, which writes to res, in a savepoint. It stores res unless its status is a
+// 5xx.
 func execute(ctx context.Context, tx *sql.Tx, id string, res *result, handle func()) error {
 	if _, err := tx.ExecContext(ctx, "SAVEPOINT handler"); err != nil {
 		return err

@@ -23,8 +23,8 @@ const (
 	maxAttempts = 3
 )
 
-// scan counts the unresolved keys by route, continuing any scan in s. It renews the given lease as it goes, and
-// each renewal stores its progress. scan returns false if the scan is incomplete.
+// scan counts the unresolved keys by route, continuing any scan in s. It renews the given lease as
+// it goes, and each renewal stores its progress. scan returns false if the scan is incomplete.
 func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summary, bool) {
 	t := tally{Summary: Summary{Routes: map[string]Count{}}, seen: map[uint64]bool{}}
 	maps.Copy(t.Routes, s.found)

@@ -15,8 +15,8 @@ type state struct {
 	seen   map[uint64]bool  // see tally
 }
 
-// maxStoredSeen limits the size of the entry, which all instances poll. If a scan has found more keys, and List starts
-// over for its successor, they are counted twice until the next scan.
+// maxStoredSeen limits the size of the entry, which all instances poll. If a scan has found more
+// keys, and List starts over for its successor, they are counted twice until the next scan.
 const maxStoredSeen = 500
 
 // storedState is the stored form of a state.
@@ -39,11 +39,13 @@ func (s state) encode() []byte {
 		s.seen = nil
 	}
 	store := func(c Count) storedCount { return storedCount{c.Keys, s.result.Finished.Sub(c.Oldest)} }
-	data, _ := json.Marshal(storedState{convert(s.result.Routes, store), s.cursor, convert(s.found, store), s.seen}) // strings and integers always encode
+	// strings and integers always encode
+	data, _ := json.Marshal(storedState{convert(s.result.Routes, store), s.cursor, convert(s.found, store), s.seen})
 	return data
 }
 
-// decode returns the state in e. If e is unreadable, the state has neither a result nor a running scan.
+// decode returns the state in e. If e is unreadable, the state has neither a result nor a running
+// scan.
 func decode(e driver.Entry) state {
 	var stored storedState
 	if json.Unmarshal(e.Data, &stored) != nil {

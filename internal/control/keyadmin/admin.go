@@ -1,5 +1,5 @@
-// Package keyadmin lists, resolves, and purges keys on behalf of operators, and keeps an audit log of
-// their changes.
+// Package keyadmin lists, resolves, and purges keys on behalf of operators, and keeps an audit log
+// of their changes.
 package keyadmin
 
 import (
@@ -59,11 +59,13 @@ var ErrNotAudited = errors.New("the change was applied, but the audit log could 
 type Filter struct {
 	State     dedup.KeyState
 	Route     string
-	Reference string        // a completed key has a reference only if its status is 5xx
-	Cause     string        // cause of an unknown outcome
-	Status    int           // status code of the recorded response
-	OlderThan time.Duration // minimum time since the claim or completion, measured with the local clock
-	Since     time.Duration // maximum time since the claim or completion, measured with the local clock
+	Reference string // a completed key has a reference only if its status is 5xx
+	Cause     string // cause of an unknown outcome
+	Status    int    // status code of the recorded response
+	// minimum time since the claim or completion, measured with the local clock
+	OlderThan time.Duration
+	// maximum time since the claim or completion, measured with the local clock
+	Since time.Duration
 }
 
 // CauseCrash is the cause of an unknown outcome whose lease expired, typically because its instance
@@ -141,8 +143,8 @@ func (k Admin) list(ctx context.Context, f Filter, cursor string, limit int) ([]
 	return entries, page, nil
 }
 
-// withData loads a listed entry again if the listing omitted its data. Such entries are loaded one at
-// a time, because a page of them may not fit in memory.
+// withData loads a listed entry again if the listing omitted its data. Such entries are loaded one
+// at a time, because a page of them may not fit in memory.
 func (k Admin) withData(ctx context.Context, listed driver.Entry) (driver.Entry, error) {
 	if listed.Data != nil {
 		return listed, nil

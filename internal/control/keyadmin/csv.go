@@ -140,7 +140,8 @@ func readColumns(in *csv.Reader) ([]string, error) {
 		switch {
 		case known && slices.Contains(columns[:i], name):
 			return nil, fmt.Errorf("line 1: the column %s is repeated", name)
-		case !known && strings.HasPrefix(name, "response"): // ignoring a typo would record an incomplete response
+		case !known && strings.HasPrefix(name, "response"):
+			// ignoring a typo would record an incomplete response
 			return nil, fmt.Errorf("line 1: unknown column %q; the response columns are %s", name, strings.Join(operatorColumns[1:], ", "))
 		}
 	}
@@ -155,7 +156,8 @@ func readColumns(in *csv.Reader) ([]string, error) {
 // parseRow validates a row, given its cells by column name.
 func parseRow(cells map[string]string) (row Row, err error) {
 	cell := func(name string) string { return strings.TrimSpace(cells[name]) }
-	// A hash can start with a hyphen, which WriteCSV escapes. Some spreadsheets keep the apostrophe.
+	// A hash can start with a hyphen, which WriteCSV escapes. Some spreadsheets keep the
+	// apostrophe.
 	row.Key.ID, err = ParseKeyHash(strings.TrimPrefix(cell("key_hash"), "'"))
 	if err != nil {
 		return row, err

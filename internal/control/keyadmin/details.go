@@ -21,7 +21,8 @@ type KeyDetails struct {
 	Since    time.Time      `json:"since,omitzero"`     // claim or completion time, according to that instance's clock
 	Cause    string         `json:"cause,omitempty"`    // why the outcome is unknown or the response was not stored
 
-	// These fields identify the request of a claim, an unknown outcome, or a 5xx response; see policy.RequestInfo.
+	// These fields identify the request of a claim, an unknown outcome, or a 5xx response; see
+	// policy.RequestInfo.
 	Method              string `json:"method,omitempty"`
 	Path                string `json:"path,omitempty"`
 	RequestID           string `json:"request_id,omitempty"`

@@ -16,13 +16,13 @@ type Candidate struct {
 	Source string // human-readable description of where a request with this ID has the key
 }
 
-// CandidateIDs returns the store IDs that a key may have, given its value and the identity headers as
-// the client sent them. It lets operators find a key. There is one candidate for the key header
+// CandidateIDs returns the store IDs that a key may have, given its value and the identity headers
+// as the client sent them. It lets operators find a key. There is one candidate for the key header
 // and one for each key_from source that selects a single value, because equal values from different
 // sources are different keys.
 //
-// CandidateIDs returns at least one candidate or a rejection. It rejects rules that identify clients
-// by JWT, and rules whose scope depends on the request's URL or body.
+// CandidateIDs returns at least one candidate or a rejection. It rejects rules that identify
+// clients by JWT, and rules whose scope depends on the request's URL or body.
 func (r *Rule) CandidateIDs(key string, header Header) ([]Candidate, *rejection.Rejection) {
 	if r.Identity.JWT.Claim != "" {
 		return nil, rejection.New(rejection.InvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
@@ -63,7 +63,8 @@ func (r *Rule) derivations(value string) (keys []selector.Match) {
 		if source.Pass || source.Fingerprint != 0 || len(source.All) > 0 || strings.HasSuffix(source.Cookie, "*") {
 			continue
 		}
-		key := source.Find(r.Path, selector.Request{}) // describes the source even if it has no value
+		// describes the source even if it has no value
+		key := source.Find(r.Path, selector.Request{})
 		key.Value = value
 		if key.Kind == selector.KindJSON { // see selector.JSONAt
 			if v := jsontext.Value(value); v.Kind() == '0' && v.IsValid() {

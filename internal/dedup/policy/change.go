@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// ChangesKeys returns the settings that would change a request's ID if the next rule replaced r, so that a retry
-// would be executed again. It returns none if the next rule has a new version, which is meant to discard the keys.
+// ChangesKeys returns the settings that would change a request's ID if the next rule replaced r, so
+// that a retry would be executed again. It returns none if the next rule has a new version, which
+// is meant to discard the keys.
 func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
 	if r.hasNewVersion(next) {
 		return nil
@@ -41,24 +42,25 @@ func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
 	return settings
 }
 
-// hasNewVersion reports whether the next rule deliberately changes the version of r's requests. If next is a
-// different route and has no version, the operator probably forgot to copy the setting, so the change does not
-// count as deliberate.
+// hasNewVersion reports whether the next rule deliberately changes the version of r's requests. If
+// next is a different route and has no version, the operator probably forgot to copy the setting,
+// so the change does not count as deliberate.
 func (r *Rule) hasNewVersion(next *Rule) bool {
 	deliberate := next.Version != "" || r.isSameRoute(next)
 	return r.Version != next.Version && deliberate
 }
 
-// CanPassKeysTo reports whether copying r's key settings to the next rule would preserve r's key IDs. Copying is
-// not enough if the IDs depend on the route's name, path, or query and header conditions, and next changes those.
+// CanPassKeysTo reports whether copying r's key settings to the next rule would preserve r's key
+// IDs. Copying is not enough if the IDs depend on the route's name, path, or query and header
+// conditions, and next changes those.
 func (r *Rule) CanPassKeysTo(next *Rule) bool {
 	heir := *r
 	heir.Name, heir.Path, heir.Query, heir.Headers = next.Name, next.Path, next.Query, next.Headers
 	return len(r.ChangesKeys(&heir)) == 0
 }
 
-// changesKeyHeaders reports whether the next rule's header_name may make a retry take its key from a
-// different place, or have no key. Removing a header is safe only if none is added and requests
+// changesKeyHeaders reports whether the next rule's header_name may make a retry take its key from
+// a different place, or have no key. Removing a header is safe only if none is added and requests
 // without a key are rejected.
 func (r *Rule) changesKeyHeaders(next *Rule) bool {
 	// lacks reports whether rule b accepts a key header that rule a does not.
@@ -76,9 +78,10 @@ func (r *Rule) changesKeyHeaders(next *Rule) bool {
 	}
 }
 
-// changesIdentity reports whether a client's identity may differ under next. The usual cause is that a different
-// JWT claim identifies the client. With on_invalid: missing, the verification settings matter too: a client whose
-// token is valid under only one of the two configurations is anonymous under the other.
+// changesIdentity reports whether a client's identity may differ under next. The usual cause is
+// that a different JWT claim identifies the client. With on_invalid: missing, the verification
+// settings matter too: a client whose token is valid under only one of the two configurations is
+// anonymous under the other.
 func (j *JWT) changesIdentity(next JWT) bool {
 	lenient := j.OnInvalid == InvalidMissing || next.OnInvalid == InvalidMissing
 	next.OnInvalid = j.OnInvalid
@@ -86,9 +89,9 @@ func (j *JWT) changesIdentity(next JWT) bool {
 	return j.Claim != next.Claim || mayBecomeAnonymous
 }
 
-// keepsFrom reports whether every client keeps its identity when next.From replaces id.From. Normally the lists
-// must be equal. With on_missing: reject, next may also append selectors, because the clients that need those
-// selectors were rejected until now and have no keys.
+// keepsFrom reports whether every client keeps its identity when next.From replaces id.From.
+// Normally the lists must be equal. With on_missing: reject, next may also append selectors,
+// because the clients that need those selectors were rejected until now and have no keys.
 func (id Identity) keepsFrom(next Identity) bool {
 	if n := len(id.From); n > 0 && n < len(next.From) && id.OnMissing == IdentityReject {
 		return slices.Equal(id.From, next.From[:n])
@@ -132,7 +135,8 @@ func sameSource(a, b KeySource) bool {
 // a different ID are reported by ChangesKeys instead.
 func (r *Rule) BreaksReplay(next *Rule) string {
 	switch {
-	case r.hasNewVersion(next): // the new version uses different IDs, so the old record is never read
+	case r.hasNewVersion(next):
+		// the new version uses different IDs, so the old record is never read
 		return ""
 	case len(next.ReplayScopeHeaders) > 0 && !slices.EqualFunc(r.ReplayScopeHeaders, next.ReplayScopeHeaders, strings.EqualFold):
 		return "replay_scope_headers"

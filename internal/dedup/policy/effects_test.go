@@ -136,7 +136,8 @@ func TestEverySettingDeclaresItsEffects(t *testing.T) {
 	}
 }
 
-// TestDeclaredEffectsAgreeWithRule sets each example in each sample rule, and compares the results with the table.
+// TestDeclaredEffectsAgreeWithRule sets each example in each sample rule, and compares the results
+// with the table.
 func TestDeclaredEffectsAgreeWithRule(t *testing.T) {
 	const hint = "If the setting matters only together with others, add such a rule to sampleRules"
 	for name, want := range settingEffects {
@@ -180,7 +181,8 @@ func observeEffect(t *testing.T, name, example string) (got effect) {
 	return got
 }
 
-// sampleRules returns rules that, between them, give every setting an effect. They need not be valid.
+// sampleRules returns rules that, between them, give every setting an effect. They need not be
+// valid.
 func sampleRules() []policy.Rule {
 	plain := policy.DefaultRule()
 	plain.Name = "payments"
@@ -208,8 +210,8 @@ func sampleRules() []policy.Rule {
 	return []policy.Rule{plain, derived, verified, unchecked, reconciled}
 }
 
-// settingsOf returns the fields of r by their names in settingEffects. A list of sections is represented
-// by its first element or, if it is empty, by an element that is not part of r.
+// settingsOf returns the fields of r by their names in settingEffects. A list of sections is
+// represented by its first element or, if it is empty, by an element that is not part of r.
 func settingsOf(r *policy.Rule) map[string]reflect.Value {
 	fields := map[string]reflect.Value{}
 	var walk func(reflect.Value, string)

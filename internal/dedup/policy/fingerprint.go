@@ -16,7 +16,8 @@ import (
 // request. It is zero if the rule disables fingerprinting.
 type Fingerprint [16]byte
 
-// A FullFingerprint is the digest whose first half is the Fingerprint. A derived key uses all of it.
+// A FullFingerprint is the digest whose first half is the Fingerprint. A derived key uses all of
+// it.
 type FullFingerprint [sha256.Size]byte
 
 // fingerprintVersion is the first hashed byte. Key IDs and stored records depend on the algorithm.
@@ -27,8 +28,8 @@ func IsSafeMethod(method string) bool {
 	return method == "GET" || method == "HEAD" || method == "OPTIONS" || method == "TRACE"
 }
 
-// semanticHeaders lists the canonical names of the headers, other than selector.MethodOverrides, that select a
-// request's action or target.
+// semanticHeaders lists the canonical names of the headers, other than selector.MethodOverrides,
+// that select a request's action or target.
 var semanticHeaders = []string{
 	"Soapaction", "Content-Range", "Upload-Offset", "Destination", "X-Amz-Copy-Source",
 	"X-Amz-Copy-Source-Range", "X-Goog-Copy-Source", "X-Ms-Copy-Source",
@@ -75,7 +76,8 @@ func (f *FingerprintRule) Of(req selector.Request) FullFingerprint {
 	h := sha256.New()
 	h.Write(b)
 	if slices.Contains(f.Parts, PartBody) && !f.writeParsedBody(h, req) {
-		h.Write(binary.AppendUvarint(append(b[:0], tagBody), uint64(len(req.Body)))) // like writeBytes, without allocating
+		// like writeBytes, without allocating
+		h.Write(binary.AppendUvarint(append(b[:0], tagBody), uint64(len(req.Body))))
 		h.Write(req.Body)
 	}
 	return FullFingerprint(h.Sum(b[:0])) // reuse b's buffer
@@ -106,8 +108,8 @@ func withoutSession(path string, header Header) string {
 	return before + strings.TrimLeftFunc(after, func(c rune) bool { return c != ';' && c != '/' })
 }
 
-// writeParsedBody hashes the body as JSON or as a form, according to f.Body. It returns false if the body
-// must be hashed verbatim instead.
+// writeParsedBody hashes the body as JSON or as a form, according to f.Body. It returns false if
+// the body must be hashed verbatim instead.
 func (f *FingerprintRule) writeParsedBody(h hash.Hash, req selector.Request) bool {
 	if f.Body == BodyJSON {
 		if value, ok := selector.CanonicalJSON(req.Body, slices.DeleteFunc(slices.Clone(f.Ignore), isField)); ok {

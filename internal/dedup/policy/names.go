@@ -6,8 +6,9 @@ import (
 	"unicode"
 )
 
-// FoldHeaderName lowercases name and replaces all punctuation with hyphens. CGI and similar interfaces treat names
-// that fold to the same string as one header. For example, PHP reads X.Account as X-Account.
+// FoldHeaderName lowercases name and replaces all punctuation with hyphens. CGI and similar
+// interfaces treat names that fold to the same string as one header. For example, PHP reads
+// X.Account as X-Account.
 func FoldHeaderName(name string) string {
 	return strings.Map(func(c rune) rune {
 		if isOtherPunctuation(c) {

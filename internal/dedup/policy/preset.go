@@ -2,9 +2,9 @@ package policy
 
 import "embed"
 
-// A Preset names a bundle of route settings. A preset overrides the defaults section, and a route's own settings
-// override its preset. Package config copies the preset's settings into the rule. After that, the preset's name
-// matters only to warnings and MethodsForDigest.
+// A Preset names a bundle of route settings. A preset overrides the defaults section, and a route's
+// own settings override its preset. Package config copies the preset's settings into the rule.
+// After that, the preset's name matters only to warnings and MethodsForDigest.
 type Preset string
 
 // Built-in presets.

@@ -11,7 +11,8 @@ import (
 	"idemproxy/internal/dedup/selector"
 )
 
-// reconciling returns a change that enables reconciliation and then applies change, unless it is nil.
+// reconciling returns a change that enables reconciliation and then applies change, unless it is
+// nil.
 func reconciling(change func(*policy.Rule)) func(*policy.Rule) {
 	return func(r *policy.Rule) {
 		r.Path, r.Methods, r.Reference.JSON = "/shops/{shop}/payments", []string{"POST"}, "/ref"
@@ -80,8 +81,8 @@ func TestLookupTargetRequiresTrustworthyClaim(t *testing.T) {
 	}
 }
 
-// FuzzLookupTarget checks that a server decodes the lookup to the template's segments and parameters,
-// with each value intact and in its own position.
+// FuzzLookupTarget checks that a server decodes the lookup to the template's segments and
+// parameters, with each value intact and in its own position.
 func FuzzLookupTarget(f *testing.F) {
 	for _, s := range []string{"a", "", ".", "..", "%2e%2e", "/evil.example", `\`, "a?b#c", "a&all=0", "a;b", "a+b c", "{shop}", "\r\nHost: x", "%", "\xff"} {
 		f.Add(s, "s")
@@ -108,7 +109,8 @@ func checkLookup(t *testing.T, lookup string, segments []string, query url.Value
 	if err != nil || u.Host != "" || u.RequestURI() != lookup || strings.ContainsAny(lookup, " ;#") {
 		t.Fatalf("lookup %q is not a plain path and query: %v", lookup, err)
 	}
-	// Some servers decode the path before they split it, accept backslashes, and resolve dot segments.
+	// Some servers decode the path before they split it, accept backslashes, and resolve dot
+	// segments.
 	got := strings.Split(strings.ReplaceAll(u.Path, `\`, "/"), "/")
 	collapses := slices.ContainsFunc(got[1:], func(s string) bool { return s == "" || s == "." || s == ".." })
 	if collapses || !slices.Equal(got, segments) || !reflect.DeepEqual(u.Query(), query) {

@@ -29,7 +29,8 @@ func SessionDigest(id driver.ID, header Header, setCookies []string) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
-// SplitSetCookie returns the name and value in a Set-Cookie line, even if net/http would reject them.
+// SplitSetCookie returns the name and value in a Set-Cookie line, even if net/http would reject
+// them.
 func SplitSetCookie(line string) (name, value string) {
 	pair, _, _ := strings.Cut(line, ";")
 	name, value, _ = strings.Cut(pair, "=")
@@ -38,9 +39,9 @@ func SplitSetCookie(line string) (name, value string) {
 
 // ReplacesSession reports whether a Set-Cookie line replaces a session cookie of the request.
 //
-// A cookie counts as a session cookie if it is HttpOnly, has "sess" in its name, and has a long value. HttpOnly
-// rules out analytics cookies, which scripts write. The name and length rule out guessable cookies, such as a
-// locale or a return path.
+// A cookie counts as a session cookie if it is HttpOnly, has "sess" in its name, and has a long
+// value. HttpOnly rules out analytics cookies, which scripts write. The name and length rule out
+// guessable cookies, such as a locale or a return path.
 func ReplacesSession(header Header, line string) bool {
 	const minLength = 16
 	name, value := SplitSetCookie(line)
@@ -50,7 +51,8 @@ func ReplacesSession(header Header, line string) bool {
 		slices.ContainsFunc(selector.Cookies(header, name), func(sent string) bool { return len(sent) >= minLength })
 }
 
-// ChangesCookie reports whether the request has the named cookie, and its value is not the given one.
+// ChangesCookie reports whether the request has the named cookie, and its value is not the given
+// one.
 func ChangesCookie(header Header, name, value string) bool {
 	sent := selector.Cookies(header, name)
 	return len(sent) > 0 && !slices.Contains(sent, value)

@@ -2,17 +2,20 @@ package policy
 
 import "strings"
 
-// An UnguardedKind classifies the reasons why a request that matches a rule passes through unguarded.
+// An UnguardedKind classifies the reasons why a request that matches a rule passes through
+// unguarded.
 type UnguardedKind uint8
 
-// Kinds of unguarded requests. Those with UnguardedLenient or UnguardedUnreadable may be real events, so
-// operators are told about them.
+// Kinds of unguarded requests. Those with UnguardedLenient or UnguardedUnreadable may be real
+// events, so operators are told about them.
 const (
-	UnguardedNone         UnguardedKind = iota // no reason is given
-	UnguardedNoSource                          // no key_from source has a value
-	UnguardedUnidentified                      // the key would be a fingerprint, but nothing identifies the client
-	UnguardedLenient                           // the request matches only leniently; see Rule.RequiresLiteralMatch
-	UnguardedUnreadable                        // the body may hide a key, but cannot be parsed
+	UnguardedNone     UnguardedKind = iota // no reason is given
+	UnguardedNoSource                      // no key_from source has a value
+	// the key would be a fingerprint, but nothing identifies the client
+	UnguardedUnidentified
+	// the request matches only leniently; see Rule.RequiresLiteralMatch
+	UnguardedLenient
+	UnguardedUnreadable // the body may hide a key, but cannot be parsed
 )
 
 // Unguarded is the reason why a request passes through unguarded. The zero value gives no reason.

@@ -57,9 +57,10 @@ type Rejection struct {
 	Reason     Reason
 	Detail     string        // explanation for the client, in complete sentences
 	RetryAfter time.Duration // suggested delay before a retry; 0 if retrying will not help
-	// NoAnswer reports that this request could not get the operation's result, but a later retry may. For example, a
-	// lookup or resend failed, or a limit kept the request from waiting. If the status would be 409, the proxy sends
-	// 503 instead, because most retry libraries treat 409 as final.
+	// NoAnswer reports that this request could not get the operation's result, but a later retry
+	// may. For example, a lookup or resend failed, or a limit kept the request from waiting. If the
+	// status would be 409, the proxy sends 503 instead, because most retry libraries treat 409 as
+	// final.
 	NoAnswer bool
 	KeyHash  driver.ID // the key that the rejection concerns, if it is known; clients may quote it
 	Err      error     // underlying error, which is only logged; may be nil

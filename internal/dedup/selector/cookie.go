@@ -38,8 +38,8 @@ func MatchesCookie(pattern, name string) bool {
 	return name == pattern
 }
 
-// CookieSet encodes the nonempty cookies that match pattern, regardless of their order. It returns ""
-// if there are none.
+// CookieSet encodes the nonempty cookies that match pattern, regardless of their order. It returns
+// "" if there are none.
 func CookieSet(header textproto.MIMEHeader, pattern string) string {
 	var pairs []string
 	for name, value := range allCookies(header) {

@@ -14,9 +14,9 @@ import (
 // parse than the rest of the body.
 const maxDisposition = 8 << 10
 
-// maxParsed limits the total size of a multipart form's part headers, and of the values that one selector finds in
-// a body. Once parsed, both take many times their original size, and the limit on buffered bytes does not count
-// that memory.
+// maxParsed limits the total size of a multipart form's part headers, and of the values that one
+// selector finds in a body. Once parsed, both take many times their original size, and the limit on
+// buffered bytes does not count that memory.
 const maxParsed = 1 << 20
 
 // Errors returned by ParseMultipart.
@@ -31,9 +31,9 @@ const (
 	TypeMultipart  = "multipart/form-data"
 )
 
-// FormType returns the request's media type and multipart boundary. Both are empty if Content-Type is missing,
-// repeated, or malformed. As a fast path, both are also empty for "application/json", which is common and is never
-// a form.
+// FormType returns the request's media type and multipart boundary. Both are empty if Content-Type
+// is missing, repeated, or malformed. As a fast path, both are also empty for "application/json",
+// which is common and is never a form.
 func FormType(header textproto.MIMEHeader) (media, boundary string) {
 	values := header.Values("Content-Type")
 	if len(values) != 1 || values[0] == "application/json" {
@@ -59,9 +59,9 @@ type FormPart struct {
 // A HeaderLine is a header field of a FormPart. The name is lowercase.
 type HeaderLine struct{ Name, Value string }
 
-// ParseMultipart returns the parts of a multipart form in order. It rejects a preamble, an epilogue,
-// line endings other than CRLF, and folded header lines. Parsers are known to disagree on these
-// constructs, and real clients do not send them.
+// ParseMultipart returns the parts of a multipart form in order. It rejects a preamble, an
+// epilogue, line endings other than CRLF, and folded header lines. Parsers are known to disagree on
+// these constructs, and real clients do not send them.
 func ParseMultipart(body []byte, boundary string) ([]FormPart, error) {
 	delimiter := []byte("\r\n--" + boundary)
 	rest, ok := bytes.CutPrefix(body, delimiter[2:])

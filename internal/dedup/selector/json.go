@@ -94,8 +94,8 @@ func descend(pointers []string, step string) (named bool, below []string) {
 	return named, below
 }
 
-// JSONEntries yields the names and values of an object, or the indexes and elements of an array. The
-// input must be valid JSON. Each yielded value is valid only until the next iteration.
+// JSONEntries yields the names and values of an object, or the indexes and elements of an array.
+// The input must be valid JSON. Each yielded value is valid only until the next iteration.
 func JSONEntries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
 	return func(yield func(string, jsontext.Value) bool) {
 		d := jsontext.NewDecoder(bytes.NewBuffer(value), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
@@ -144,8 +144,8 @@ func JSONAt(text []byte, pointer string) (found string, ambiguous bool) {
 	}
 }
 
-// JSONValueAt returns the value at pointer, or nil if there is none or text is not JSON. ambiguous reports
-// that an object along the way has a duplicate name.
+// JSONValueAt returns the value at pointer, or nil if there is none or text is not JSON. ambiguous
+// reports that an object along the way has a duplicate name.
 func JSONValueAt(text []byte, pointer string) (value jsontext.Value, ambiguous bool) {
 	value = jsontext.Value(TrimBOM(text))
 	if !IsJSON(text) {

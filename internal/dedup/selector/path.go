@@ -15,8 +15,9 @@ func wildcardName(segment string) (name string, rest bool) {
 	return strings.CutSuffix(strings.TrimSuffix(name, "}"), "...")
 }
 
-// WildcardValues returns the decoded values of a pattern's wildcards in a request target. It returns nil
-// if servers could disagree on them, as they do on dot segments, empty segments, and path parameters.
+// WildcardValues returns the decoded values of a pattern's wildcards in a request target. It
+// returns nil if servers could disagree on them, as they do on dot segments, empty segments, and
+// path parameters.
 func WildcardValues(pattern, target string) map[string]string {
 	path, _, _ := strings.Cut(target, "?")
 	segments := strings.Split(strings.TrimSuffix(path, "/"), "/")[1:]

@@ -21,19 +21,22 @@ type Request struct {
 // request method.
 var MethodOverrides = []string{"X-Http-Method-Override", "X-Http-Method", "X-Method-Override"}
 
-// Spellings of _method as a parameter and as the name of a multipart field. PHP drops leading spaces, turns a dot
-// into an underscore, and stops at a null byte. Rack drops surrounding brackets.
+// Spellings of _method as a parameter and as the name of a multipart field. PHP drops leading
+// spaces, turns a dot into an underscore, and stops at a null byte. Rack drops surrounding
+// brackets.
 var (
 	methodParameter = regexp.MustCompile(`^[ \[\]]*[_.]method($|[\[\]\x00])`)
 	methodPart      = regexp.MustCompile(`=["']?[ \[\]]*[_.]method\b`)
 )
 
-// OverridesMethod reports whether the upstream may execute req as another method, such as DELETE, because of a
-// parameter named _method or a method override header. Validation rejects other spellings of those headers.
+// OverridesMethod reports whether the upstream may execute req as another method, such as DELETE,
+// because of a parameter named _method or a method override header. Validation rejects other
+// spellings of those headers.
 func (req Request) OverridesMethod() bool {
 	_, query, _ := strings.Cut(req.Target, "?")
 	media := strings.ToLower(strings.Join(req.Header.Values("Content-Type"), ","))
-	isForm := media == "" || strings.Contains(media, TypeURLEncoded)                             // Rack treats a body without a type as a form
+	// Rack treats a body without a type as a form
+	isForm := media == "" || strings.Contains(media, TypeURLEncoded)
 	if bytes.Contains(req.Body, []byte("_method")) || bytes.Contains(req.Body, []byte(`\u00`)) { // avoids parsing most bodies
 		if value, _ := JSONValueAt(req.Body, "/_method"); value != nil {
 			return true

@@ -1,9 +1,10 @@
-// Package selector extracts values from HTTP requests: headers, cookies, query parameters, path wildcards,
-// form fields, and JSON fields. [Selector.Find] is the main entry point. The parsers behind it are exported
-// so that fingerprints and response conditions read their input in the same way.
+// Package selector extracts values from HTTP requests: headers, cookies, query parameters, path
+// wildcards, form fields, and JSON fields. [Selector.Find] is the main entry point. The parsers
+// behind it are exported so that fingerprints and response conditions read their input in the same
+// way.
 //
-// All input is untrusted. Where servers could disagree about a value, the package reports it as ambiguous
-// instead of choosing one interpretation.
+// All input is untrusted. Where servers could disagree about a value, the package reports it as
+// ambiguous instead of choosing one interpretation.
 package selector
 
 import (
@@ -56,8 +57,8 @@ func (s Selector) Source() string {
 // Label describes s for use in messages, such as "cookie PHPSESSID".
 func (s Selector) Label() string { return strings.Replace(s.Source(), ":", " ", 1) }
 
-// A Kind names the part of a request that a value comes from. Kinds are hashed into key IDs and stored
-// with references, so their values must not change.
+// A Kind names the part of a request that a value comes from. Kinds are hashed into key IDs and
+// stored with references, so their values must not change.
 type Kind string
 
 // The kinds of selectors.
@@ -70,23 +71,25 @@ const (
 	KindPath   Kind = "path"
 )
 
-// A Match is the result of searching a request for a value. Kind, Name, and Description are set even if
-// the value is absent.
+// A Match is the result of searching a request for a value. Kind, Name, and Description are set
+// even if the value is absent.
 type Match struct {
 	Kind        Kind
-	Name        string   // the selector's name or JSON pointer; lowercase for a header
-	Description string   // describes the source in messages, such as "the header X-Event"
-	Value       string   // may contain any bytes; for KindJSON, it is encoded as described at JSONAt
-	Present     bool     // the request has a nonempty value
-	Ambiguous   bool     // the value is repeated, malformed, or too large
-	Repeated    []string // all values, if there are several
+	Name        string // the selector's name or JSON pointer; lowercase for a header
+	Description string // describes the source in messages, such as "the header X-Event"
+	// may contain any bytes; for KindJSON, it is encoded as described at JSONAt
+	Value     string
+	Present   bool     // the request has a nonempty value
+	Ambiguous bool     // the value is repeated, malformed, or too large
+	Repeated  []string // all values, if there are several
 }
 
 // Absent reports whether the request certainly lacks the value.
 func (m Match) Absent() bool { return !m.Present && !m.Ambiguous }
 
-// Find searches req for the selected value. pattern is the route's path, which only a Path selector needs.
-// Missing and empty values do not count as present, nor do JSON values other than strings and numbers.
+// Find searches req for the selected value. pattern is the route's path, which only a Path selector
+// needs. Missing and empty values do not count as present, nor do JSON values other than strings
+// and numbers.
 func (s Selector) Find(pattern string, req Request) Match {
 	switch {
 	case s.Header != "":
@@ -171,7 +174,8 @@ func (m Match) fromQuery(query []byte, name string) Match {
 // fromMultipart is like fromQuery, for a field of a multipart form. It ignores files.
 func (m Match) fromMultipart(body []byte, boundary, name string) Match {
 	parts, err := ParseMultipart(body, boundary)
-	if errors.Is(err, errComplexForm) { // the form may have the field, so it must not count as absent
+	// the form may have the field, so it must not count as absent
+	if errors.Is(err, errComplexForm) {
 		m.Ambiguous = true
 		return m
 	}

@@ -12,8 +12,8 @@ import (
 	"idemproxy/internal/server/listener"
 )
 
-// A Memory holds one request's body, the memory for its request and its response, and its slot under
-// max_concurrent. [Admission.Free] frees them, whichever methods have been called.
+// A Memory holds one request's body, the memory for its request and its response, and its slot
+// under max_concurrent. [Admission.Free] frees them, whichever methods have been called.
 type Memory struct {
 	// Client accounts for the client memory: the request's connection, header, and buffers.
 	Client listener.Request
@@ -64,7 +64,8 @@ func (m *Memory) reserveReplay(replay *dedup.Replay) bool {
 	}
 }
 
-// Bodies returns the request's reservation under limits.max_buffered_bytes, for callers that resize it themselves.
+// Bodies returns the request's reservation under limits.max_buffered_bytes, for callers that resize
+// it themselves.
 func (m *Memory) Bodies() *limits.Reservation { return &m.bodies }
 
 // AddCopyBuffers adds the buffers for copying a streamed response to the request's client memory.
@@ -73,8 +74,9 @@ func (m *Memory) AddCopyBuffers(n int64) { m.Client.Add(n * listener.CopyCost) }
 // maxMemoryWait limits how long a response waits for memory.
 const maxMemoryWait = 30 * time.Second
 
-// ReadResponse reads up to limit bytes of the body of res. If memory runs out, it waits for up to half of
-// timeLeft, so that time remains for reading. After that, it returns the bytes read so far and false.
+// ReadResponse reads up to limit bytes of the body of res. If memory runs out, it waits for up to
+// half of timeLeft, so that time remains for reading. After that, it returns the bytes read so far
+// and false.
 func (m *Memory) ReadResponse(ctx context.Context, res *http.Response, limit int64, timeLeft time.Duration) (body []byte, fits bool, err error) {
 	deadline := time.Now().Add(min(maxMemoryWait, timeLeft/2))
 	body, err = m.bodies.ReadResponse(ctx, deadline, res.Body, res.ContentLength, limit)

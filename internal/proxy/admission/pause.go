@@ -6,7 +6,8 @@ import (
 	"idemproxy/internal/dedup/rejection"
 )
 
-// enterAfterPause waits for any pause to end. If it returns nil, the next pause waits for the request.
+// enterAfterPause waits for any pause to end. If it returns nil, the next pause waits for the
+// request.
 func (w *Waits) enterAfterPause() *rejection.Rejection {
 	for !w.inFlight.Enter() {
 		if rej := w.awaitResume(nil); rej != nil {

@@ -2,9 +2,9 @@ package admission
 
 import "time"
 
-// timeSpent is how much of outage_timeout a request has used. The store and the upstream each get the whole timeout,
-// because a shared database stops one after the other. A pause restarts both, because the operator is probably
-// repairing something.
+// timeSpent is how much of outage_timeout a request has used. The store and the upstream each get
+// the whole timeout, because a shared database stops one after the other. A pause restarts both,
+// because the operator is probably repairing something.
 type timeSpent struct {
 	since           time.Time // the end of the latest pause
 	store, upstream time.Duration

@@ -14,11 +14,12 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// An Obstacle is something that a request waits for. Its value is the "reason" label of the wait metrics.
-// docs/operations/running.md lists the limit of each wait.
+// An Obstacle is something that a request waits for. Its value is the "reason" label of the wait
+// metrics. docs/operations/running.md lists the limit of each wait.
 type Obstacle string
 
-// The obstacles. AdmitNewKey returns the exported ones, and each of the others has its own Await method.
+// The obstacles. AdmitNewKey returns the exported ones, and each of the others has its own Await
+// method.
 const (
 	None      Obstacle = ""
 	Pause     Obstacle = metrics.WaitForPause     // an operator has paused the instance
@@ -61,15 +62,18 @@ type Waits struct {
 // A round is the time between two waits. It holds what the request has learned since the last one,
 // which the next one makes out of date.
 type round struct {
-	began       time.Time     // the end of the latest wait, or else the request's arrival
-	skipsProbe  bool          // the request has just waited for one probe, and need not wait for the next
-	isTrial     bool          // the request may test a host that fails its probe; see package outage
+	began time.Time // the end of the latest wait, or else the request's arrival
+	// the request has just waited for one probe, and need not wait for the next
+	skipsProbe bool
+	// the request may test a host that fails its probe; see package outage
+	isTrial     bool
 	claimLateBy time.Duration // positive if the claim was late; see Waits.Claim
 }
 
 func (w *Waits) beginRound() { w.round = round{began: time.Now()} }
 
-// Arrive notes that a request for the given key has been received in full, and returns the current time.
+// Arrive notes that a request for the given key has been received in full, and returns the current
+// time.
 func (w *Waits) Arrive(id driver.ID) time.Time {
 	w.id = id
 	w.delay = w.controller.delays.Get(string(id))
@@ -77,9 +81,9 @@ func (w *Waits) Arrive(id driver.ID) time.Time {
 	return w.round.began
 }
 
-// AdmitNewKey returns None if the request may claim a free key and be forwarded now. From then on, a
-// pause waits for it. Otherwise, AdmitNewKey returns Pause, Upstream, or Backlog, which the caller
-// passes to Await.
+// AdmitNewKey returns None if the request may claim a free key and be forwarded now. From then on,
+// a pause waits for it. Otherwise, AdmitNewKey returns Pause, Upstream, or Backlog, which the
+// caller passes to Await.
 func (w *Waits) AdmitNewKey() Obstacle {
 	upstreamNotReady := w.mustAwaitUpstream() // this may start a probe, even during a pause
 	if !w.inFlight.Enter() {
@@ -94,8 +98,8 @@ func (w *Waits) AdmitNewKey() Obstacle {
 	return None
 }
 
-// Await waits until an obstacle from AdmitNewKey may be gone, or for at most recheck. It returns a rejection if
-// the request must give up.
+// Await waits until an obstacle from AdmitNewKey may be gone, or for at most recheck. It returns a
+// rejection if the request must give up.
 func (w *Waits) Await(o Obstacle, recheck time.Duration) (rej *rejection.Rejection) {
 	switch o {
 	case Pause:
@@ -125,9 +129,9 @@ func (w *Waits) AwaitOriginal(wait func()) bool {
 	return true
 }
 
-// begin is called before a request without a claim waits for o. It returns a function to call when the
-// wait is over, or nil if too many requests are waiting. A waiting request gives up its slot and its
-// turn, and delays no pause. It keeps its body, because it may still be executed.
+// begin is called before a request without a claim waits for o. It returns a function to call when
+// the wait is over, or nil if too many requests are waiting. A waiting request gives up its slot
+// and its turn, and delays no pause. It keeps its body, because it may still be executed.
 func (w *Waits) begin(o Obstacle) (end func()) {
 	w.inFlight.Leave()
 	if o != Backlog {
@@ -170,7 +174,8 @@ func (w *Waits) end() {
 	w.results = nil
 }
 
-// measure reports a wait for o in the log and the metrics, from the given time until stop is called.
+// measure reports a wait for o in the log and the metrics, from the given time until stop is
+// called.
 func (w *Waits) measure(o Obstacle, began time.Time) (stop func()) {
 	if o != duplicate { // package proxy counts a duplicate's wait, with more detailed result labels
 		if w.results == nil {
@@ -201,7 +206,8 @@ func (w *Waits) sleep(d time.Duration) bool {
 	return errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 
-// waitContext returns a context that is done after timeout, a disconnect of the client, or a shutdown.
+// waitContext returns a context that is done after timeout, a disconnect of the client, or a
+// shutdown.
 func (w *Waits) waitContext(timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(w.request.Context(), timeout)
 	stop := context.AfterFunc(w.controller.Serving, cancel)

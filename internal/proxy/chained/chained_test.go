@@ -23,7 +23,8 @@ func forwarded(method, target string, body io.Reader) *http.Request {
 	return r
 }
 
-// reject returns the response of an inner proxy that rejects r after it has read n bytes of the body.
+// reject returns the response of an inner proxy that rejects r after it has read n bytes of the
+// body.
 func reject(r *http.Request, n int64, status int) *http.Response {
 	proof, w := BeginProof(r), httptest.NewRecorder()
 	_, _ = io.CopyN(io.Discard, r.Body, n)

@@ -56,7 +56,8 @@ func (b *Body) Free() (retained int) {
 
 type bodyReader struct {
 	body *Body
-	rest []byte // guarded by body.mu; nil at the end, because even an empty slice would retain the body
+	// guarded by body.mu; nil at the end, because even an empty slice would retain the body
+	rest []byte
 }
 
 // Read implements io.Reader.

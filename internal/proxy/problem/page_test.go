@@ -40,7 +40,8 @@ func TestCheckPage(t *testing.T) {
 	}
 }
 
-// TestSituations checks that no page invites a new submission of a request that may have been executed.
+// TestSituations checks that no page invites a new submission of a request that may have been
+// executed.
 func TestSituations(t *testing.T) {
 	want := map[rejection.Reason]string{
 		rejection.InProgress: "pending", rejection.KeyReuse: "submitted", rejection.ReplayScope: "submitted",

@@ -144,7 +144,8 @@ func TestSlowClient(t *testing.T) {
 			r.store.inject(nil)
 		}, afterCatchUp(storedInParts)},
 		{"loses the store", setup{}, func(r *recording) {
-			r.store.inject(failing(readPart, io.EOF)) // must not be mistaken for the end of the body
+			// must not be mistaken for the end of the body
+			r.store.inject(failing(readPart, io.EOF))
 			deliverLate(large)(r)
 		}, result{calls: "Complete", retry: "parts", caughtUp: true, partial: true, loadErr: true, clientErr: "read response part: EOF"}},
 		{"finds a corrupt part", setup{}, func(r *recording) {
@@ -303,7 +304,8 @@ func TestBrokenUpstream(t *testing.T) {
 		{"panic", setup{}, breakAfter(large, errPanic), result{calls: "Fail: " + panicked, retry: unknown, clientErr: panicked, caughtUp: true}},
 		{"panic in the execution", setup{panicIn: "Complete"}, func(r *recording) {
 			deliver(100)(r)
-			r.claim.MarkUnknown(r.Context(), "test") // as the handler does with a claim that is still open
+			// as the handler does with a claim that is still open
+			r.claim.MarkUnknown(r.Context(), "test")
 		}, result{calls: "Complete", retry: unknown, clientErr: panicked}},
 	})
 }

@@ -26,7 +26,8 @@ type requestKey struct{}
 func (w *world) startClients() {
 	r := rand.New(rand.NewPCG(w.Seed, 1))
 	for at := ms; at < w.Until; at += w.Interval/2 + time.Duration(r.Int64N(int64(w.Interval))) {
-		// Always draw the same numbers, so that shrinking a scenario does not change its arrival times.
+		// Always draw the same numbers, so that shrinking a scenario does not change its arrival
+		// times.
 		op, first, host := w.newOperation(fromCustomer), r.IntN(6), pick(r, mainHost, mainHost, secondHost)
 		hasDuplicate, lag := r.IntN(5) == 0, pick(r, ms/10, 100*ms, 3*sec, 6*sec, 20*sec)
 		if !w.TwoHosts {
@@ -49,7 +50,8 @@ func (w *world) startClients() {
 	}
 }
 
-// pay sends a payment until it succeeds or the retries are used up. Each retry goes to the next instance.
+// pay sends a payment until it succeeds or the retries are used up. Each retry goes to the next
+// instance.
 func (w *world) pay(op *operation, host string, first int) {
 	for try := range 1 + w.Retries {
 		if w.current(1+(first+try)%w.Instances).send(op, host, w.Timeout) == "200" {
@@ -59,8 +61,9 @@ func (w *world) pay(op *operation, host string, first int) {
 	}
 }
 
-// startStranger collects keys that have waited for a host that is down. At the end of f, it provokes a 502
-// on the main host, and sends all keys there during the probe that follows. They form a backlog, and then get 401.
+// startStranger collects keys that have waited for a host that is down. At the end of f, it
+// provokes a 502 on the main host, and sends all keys there during the probe that follows. They
+// form a backlog, and then get 401.
 func (w *world) startStranger(f fault) {
 	poison := w.newOperation(fromStranger)
 	poison.isPoison = true
@@ -75,7 +78,8 @@ func (w *world) startStranger(f fault) {
 	}
 }
 
-// startRetryStorm sends a payment and hangs up. It then sends 300 patient retries in the course of f.
+// startRetryStorm sends a payment and hangs up. It then sends 300 patient retries in the course of
+// f.
 func (w *world) startRetryStorm(f fault) {
 	const retries = 300
 	op := w.newOperation(fromRetrier)

@@ -2,8 +2,9 @@ package simulation
 
 import "testing"
 
-// These scenarios show what an incident costs, or combine faults in ways that the generator seldom draws. Each must
-// keep all the rules too. By default, ten payments of 200 ms arrive each second, and their clients don't retry.
+// These scenarios show what an incident costs, or combine faults in ways that the generator seldom
+// draws. Each must keep all the rules too. By default, ten payments of 200 ms arrive each second,
+// and their clients don't retry.
 
 func TestOrdinaryDay(t *testing.T) {
 	w := run(t, scenario{Instances: 3, TwoHosts: true, Pages: true, Until: 10 * sec})
@@ -43,7 +44,8 @@ func TestDialMayOutlastTTL(t *testing.T) {
 	run(t, scenario{TTL: 2 * sec, Faults: []fault{packetsDropped.at(3*sec, 5500*ms), serviceStopped.at(5500*ms, 7*sec)}})
 }
 
-// The first trial finds the port closed. Keys that were waiting for the probe must not become trials after that.
+// The first trial finds the port closed. Keys that were waiting for the probe must not become
+// trials after that.
 func TestNoTrialWhilePortIsClosed(t *testing.T) {
 	run(t, scenario{NoHealthPath: true, TwoHosts: true, Faults: []fault{answers502.at(3*sec, 4*sec), serviceStopped.at(4*sec, 9*sec)}})
 }
@@ -75,7 +77,8 @@ func TestImpatientClientsGetTheirResponses(t *testing.T) {
 	run(t, scenario{MaxConcurrent: 16, Work: sec, Interval: sec, Timeout: 700 * ms, Retries: 1, Backoff: 10 * ms, Until: 30 * sec}).wantUnpaid(0)
 }
 
-// Duplicates wait for requests that can't connect, and take their keys over while the store misbehaves.
+// Duplicates wait for requests that can't connect, and take their keys over while the store
+// misbehaves.
 func TestDuplicatesTakeOverDuringStoreFault(t *testing.T) {
 	for _, k := range []kind{storeDown, storeLosesReplies, storeFrozen, storeFlaky, storeSlow} {
 		for _, failOpen := range []bool{false, true} {
@@ -86,7 +89,8 @@ func TestDuplicatesTakeOverDuringStoreFault(t *testing.T) {
 	}
 }
 
-// One instance executes duplicates of the keys that wait on the other, whose store fails for longer than the TTL.
+// One instance executes duplicates of the keys that wait on the other, whose store fails for longer
+// than the TTL.
 func TestRecordExpiresUnseen(t *testing.T) {
 	run(t, scenario{Instances: 2, Duplicates: true, TTL: 4 * sec, Faults: []fault{paused.at(3*sec, 15*sec).on(1), storeDown.at(3*sec, 14*sec).on(1)}})
 }
@@ -104,20 +108,22 @@ func TestPauseIgnoresWrongHealthPath(t *testing.T) {
 	run(t, scenario{Pages: true, Until: 6 * sec, Faults: []fault{healthPathBroken.at(0, 70*sec), paused.at(3*sec, 5*sec)}})
 }
 
-// Retries wait for claims that another instance can't roll back yet. Their own polls then fail and are rolled back,
-// which must not free the claims that they get afterward.
+// Retries wait for claims that another instance can't roll back yet. Their own polls then fail and
+// are rolled back, which must not free the claims that they get afterward.
 func TestRollbackSparesLaterClaim(t *testing.T) {
 	run(t, scenario{Instances: 2, Work: 3 * sec, Timeout: 6 * sec, Retries: 2, Until: 4 * sec, Faults: []fault{
 		storeLostReplica.at(3*sec, 13*sec).on(1), storeLosesReplies.at(11500*ms, 12*sec).on(2),
 	}})
 }
 
-// The store and the service share a database. Only the payments from before the store froze are lost.
+// The store and the service share a database. Only the payments from before the store froze are
+// lost.
 func TestLateClaimsWaitForFailedService(t *testing.T) {
 	run(t, scenario{Work: sec, Faults: []fault{answers500.at(3*sec, 8*sec), storeFrozen.at(3200*ms, 5*sec)}}).wantLost(3)
 }
 
-// Clients hang up in the first backlog. If their turns stayed taken, the second backlog would be slow.
+// Clients hang up in the first backlog. If their turns stayed taken, the second backlog would be
+// slow.
 func TestClientsThatHangUpLeaveBacklog(t *testing.T) {
 	r := run(t, scenario{Work: 10 * ms, Timeout: 4 * sec, Faults: []fault{
 		paused.at(3*sec, 6*sec), storeSlow.at(7*sec, 12*sec).with(sec), pauseInterrupted.at(30*sec, 33*sec),
@@ -133,8 +139,9 @@ func TestLostClaimIsNotSent(t *testing.T) {
 	r.wantLost(0)
 }
 
-// The pooled connections carry all payments, until max_connection_age. The store is slow enough that
-// requests often find a connection just after another has failed to dial. They must not close it.
+// The pooled connections carry all payments, until max_connection_age. The store is slow enough
+// that requests often find a connection just after another has failed to dial. They must not close
+// it.
 func TestPooledConnectionsOutlastDNSOutage(t *testing.T) {
 	run(t, scenario{Work: 10 * ms, Interval: 30 * ms, Until: 7500 * ms, Faults: []fault{
 		storeSlow.at(0, 7500*ms).with(30 * ms), dnsDown.at(3*sec, 20*sec),

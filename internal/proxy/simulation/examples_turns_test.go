@@ -24,7 +24,8 @@ func TestRetryThatFindsClaimWaitsForStore(t *testing.T) {
 	})
 }
 
-// During a long outage, the first retry reads its key before it claims. The store stops between those two calls.
+// During a long outage, the first retry reads its key before it claims. The store stops between
+// those two calls.
 func TestKeyThatWasReadNeverFailsOpen(t *testing.T) {
 	const stop = 50001*ms + ms/5
 	r := run(t, scenario{FailOpen: true, Work: 80 * sec, Timeout: 50 * sec, Retries: 1, Backoff: ms / 100, Interval: 10 * sec, Until: 15 * sec, Faults: []fault{
@@ -95,7 +96,8 @@ func TestNoKeyFailsOpenAfterStoreIsBack(t *testing.T) {
 	r.since(6*sec).wantFew("failed open", 0, func(op *operation) bool { return op.deliveries.has(isUnguarded) })
 }
 
-// If the retries kept their turns while they wait for the first request, they would use up the capacity.
+// If the retries kept their turns while they wait for the first request, they would use up the
+// capacity.
 func TestWaitingDuplicatesHoldNoTurns(t *testing.T) {
 	run(t, scenario{Capacity: 8, Work: 10 * sec, Interval: 3 * sec, Until: 10 * sec, Faults: []fault{
 		retryStorm.at(sec, 2*sec),

@@ -36,8 +36,8 @@ func generate(seed uint64) scenario {
 	return g.scenario
 }
 
-// addIncident adds a fault, or a few that belong together. It begins near an edge of another fault, because
-// that is where a request passes from one kind of wait to the next.
+// addIncident adds a fault, or a few that belong together. It begins near an edge of another fault,
+// because that is where a request passes from one kind of wait to the next.
 func (g *generator) addIncident() {
 	r := g.random
 	from := max(0, pick(r, g.edges...)+g.about(-sec, -100*ms, 0, 100*ms, sec, 2*sec))
@@ -82,8 +82,8 @@ func (g *generator) about(choices ...time.Duration) time.Duration {
 	return (pick(g.random, choices...) * time.Duration(70+g.random.IntN(61)) / 100).Round(ms)
 }
 
-// shrink removes faults from s and resets its fields, and keeps each change after which it still fails. It stops
-// when no single change is left that does.
+// shrink removes faults from s and resets its fields, and keeps each change after which it still
+// fails. It stops when no single change is left that does.
 func shrink(s scenario, fails func(scenario) bool) scenario {
 	for i := range s.Faults {
 		simpler := s

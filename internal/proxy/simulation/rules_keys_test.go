@@ -9,7 +9,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// checkAtMostOnce requires that an operation reaches the service again only if the guarantee report allows it.
+// checkAtMostOnce requires that an operation reaches the service again only if the guarantee report
+// allows it.
 func (w *world) checkAtMostOnce(op *operation) {
 	all := op.deliveries.where(func(d *delivery) bool { return d.guarded }) // checkClaimed covers the others
 	for i := 1; i < len(all); i++ {
@@ -29,8 +30,8 @@ func (w *world) checkAtMostOnce(op *operation) {
 	}
 }
 
-// checkClaimed requires that a request is forwarded with a claim that the store has acknowledged, unless its route
-// fails open and the store has failed.
+// checkClaimed requires that a request is forwarded with a claim that the store has acknowledged,
+// unless its route fails open and the store has failed.
 func (d *delivery) checkClaimed() {
 	r, in := d.request, d.request.in
 	if d.guarded {
@@ -47,10 +48,12 @@ func (d *delivery) checkClaimed() {
 		return
 	}
 	recording := r.op.lastWrite(record, r.from)
-	hasJustFailed := slices.ContainsFunc(r.calls(), func(c *storeCall) bool { // an unguarded request may dial for a while
+	// an unguarded request may dial for a while
+	hasJustFailed := slices.ContainsFunc(r.calls(), func(c *storeCall) bool {
 		return c.err != nil && (c.to == d.from || r.dials.has(func(own *dial) bool { return own.from == c.to }))
 	})
-	hasOtherFailures := in.Resend || in.TTL < forever // reading the evidence, or waiting for longer than the TTL
+	// reading the evidence, or waiting for longer than the TTL
+	hasOtherFailures := in.Resend || in.TTL < forever
 	isCompleted := recording != nil && d.from < recording.applied+in.TTL
 	readsWork := in.faultsIn(r.extendBack(storeTimeout+probeLag), storeDown, storeSilent, storeFrozen, storeSlow, storeLosesReplies, storeDelaysCalls, storeFlaky) == nil
 	switch {
@@ -65,8 +68,8 @@ func (d *delivery) checkClaimed() {
 	}
 }
 
-// checkResponse requires that a success is the operation's own and was recorded before it was delivered, and that
-// an error about an earlier attempt is true.
+// checkResponse requires that a success is the operation's own and was recorded before it was
+// delivered, and that an error about an earlier attempt is true.
 func (r *request) checkResponse() {
 	op := r.op
 	switch r.result {
@@ -93,20 +96,23 @@ func (r *request) checkResponse() {
 	}
 }
 
-// checkFinalState requires that a key that was never sent ends up free, and that a success ends up recorded.
+// checkFinalState requires that a key that was never sent ends up free, and that a success ends up
+// recorded.
 func (w *world) checkFinalState(op *operation) {
 	abandoned := op.requests.has((*request).mayHaveAbandonedClaim)
 	sent := op.deliveries.where(func(d *delivery) bool { return d.guarded && d.status != http.StatusUnauthorized })
 	switch {
 	case abandoned:
-	case sent == nil && op.finalState != driver.Free: // an expired claim stays for unknown_ttl, whatever the TTL is
+	case sent == nil && op.finalState != driver.Free:
+		// an expired claim stays for unknown_ttl, whatever the TTL is
 		op.requests.all()[0].reportCritical("held although never sent")
 	case len(sent) > 0 && sent[len(sent)-1].status == http.StatusOK && op.lastWrite(record, forever) == nil:
 		sent[0].request.report("response never recorded")
 	}
 }
 
-// mayHaveAbandonedClaim reports whether r's instance may have had no chance to end a claim that r made.
+// mayHaveAbandonedClaim reports whether r's instance may have had no chance to end a claim that r
+// made.
 func (r *request) mayHaveAbandonedClaim() bool {
 	in := r.in
 	if !r.hadStoreFault() {
@@ -118,13 +124,14 @@ func (r *request) mayHaveAbandonedClaim() bool {
 	return in.exitedUncleanly(forever) || stoppedTrying || takenOver
 }
 
-// mayHaveLostLease reports whether the instance may have been unable to renew a claim during a period. It renews
-// when a third of the lease has passed.
+// mayHaveLostLease reports whether the instance may have been unable to renew a claim during a
+// period. It renews when a third of the lease has passed.
 func (in *instance) mayHaveLostLease(period span) bool {
 	return in.exitedUncleanly(period.to) || in.timeWithoutStore(period) >= in.lease()*2/3
 }
 
-// exitedUncleanly reports whether the instance was killed, or exited without its store, before the given time.
+// exitedUncleanly reports whether the instance was killed, or exited without its store, before the
+// given time.
 func (in *instance) exitedUncleanly(before time.Duration) bool {
 	if in.signal.kind == "" || in.signal.from > before {
 		return false

@@ -16,14 +16,16 @@ func (d *delivery) checkNotPaused() {
 	}
 	isDuring := func(p pause) bool {
 		isEarlierPage := d.request.op.sender == fromVisitor && d.request.dials.has(func(d *dial) bool { return d.from < p.granted.from-sec })
-		return p.granted.overlap(running) > 0 && !isEarlierPage // a pause waits only briefly for an unguarded GET
+		// a pause waits only briefly for an unguarded GET
+		return p.granted.overlap(running) > 0 && !isEarlierPage
 	}
 	if d.request.in.pauses.has(isDuring) && !d.request.hadShutdown() {
 		d.request.report("ran during a pause")
 	}
 }
 
-// checkNotKnownDown requires that no new key is lost to a service that the instance knows to be down.
+// checkNotKnownDown requires that no new key is lost to a service that the instance knows to be
+// down.
 func (d *delivery) checkNotKnownDown() {
 	r, in := d.request, d.request.in
 	if !d.isLostToOutage() {
@@ -40,15 +42,16 @@ func (d *delivery) checkNotKnownDown() {
 		return p.status == http.StatusNotFound && p.to <= d.from && !in.passedBetween(r.host, span{p.to, d.from}) &&
 			(p.to <= d.from-outageTimeout || p.from <= since && d.status == http.StatusNotFound)
 	})
-	// When one host is down, the keys of another wait only for probeGrace, which a slow connection exceeds.
+	// When one host is down, the keys of another wait only for probeGrace, which a slow connection
+	// exceeds.
 	probeWasSlow := in.TwoHosts && evidence != failedProbe && in.faultsIn(span{since + outageTimeout, d.from}, packetsDropped, backendSilent, dnsSlow) != nil
 	if !isTrial && !pathSeemsDeleted && !probeWasSlow {
 		r.report("sent to a service that is down, after " + evidence)
 	}
 }
 
-// checkOutageNoticed requires that failures lead to a probe. After false alarms, the proxy skips up to seven unknown
-// outcomes and seven 500s between two probes.
+// checkOutageNoticed requires that failures lead to a probe. After false alarms, the proxy skips up
+// to seven unknown outcomes and seven 500s between two probes.
 func (d *delivery) checkOutageNoticed() {
 	if !d.isLostToOutage() || d.status == http.StatusNotFound {
 		return
@@ -62,10 +65,12 @@ func (d *delivery) checkOutageNoticed() {
 	}
 }
 
-// isLostToOutage reports whether d is a new key that failed because of a fault that the instance's probe can show.
+// isLostToOutage reports whether d is a new key that failed because of a fault that the instance's
+// probe can show.
 func (d *delivery) isLostToOutage() bool {
 	r, in := d.request, d.request.in
-	if d.cause.kind == "" || d.status == 0 || !d.guarded || d.isResend() || r.hadShutdown() { // a shutdown ends the probes
+	// a shutdown ends the probes
+	if d.cause.kind == "" || d.status == 0 || !d.guarded || d.isResend() || r.hadShutdown() {
 		return false
 	}
 	if in.NoHealthPath {
@@ -76,8 +81,8 @@ func (d *delivery) isLostToOutage() bool {
 	return in.hasVerified(r.host)
 }
 
-// hasVerified reports whether health_path passed for a host before the service's first fault. If the proxy's first
-// test of the path meets an outage, it takes the path for wrong.
+// hasVerified reports whether health_path passed for a host before the service's first fault. If
+// the proxy's first test of the path meets an outage, it takes the path for wrong.
 func (in *instance) hasVerified(host string) bool {
 	return in.passedBetween(host, span{0, in.faultsIn(span{0, forever}, serviceFaults...)[0].from})
 }
@@ -97,8 +102,8 @@ func (in *instance) passedBetween(host string, period span) bool {
 
 const failedProbe = "a failed probe"
 
-// knownDown returns the earliest evidence that a host is down that no probe has refuted by the given time. The
-// evidence is "" if there is none.
+// knownDown returns the earliest evidence that a host is down that no probe has refuted by the
+// given time. The evidence is "" if there is none.
 func (in *instance) knownDown(host string, now time.Duration) (since time.Duration, evidence string) {
 	since = now
 	consider := func(at time.Duration, what string, refutedBy ...string) {
@@ -108,7 +113,8 @@ func (in *instance) knownDown(host string, now time.Duration) (since time.Durati
 		}
 	}
 	for _, p := range in.probes.all() {
-		// The first probe of a pause only finds out what to expect after the restart. It may be slow to connect.
+		// The first probe of a pause only finds out what to expect after the restart. It may be
+		// slow to connect.
 		forPause := in.pauses.has(func(pause pause) bool {
 			connecting := span{pause.from, pause.from + 5*sec + slack}
 			return pause.touches(p.span) || connecting.covers(p.span) && in.faultsIn(span{pause.from, pause.from + slack}, packetsDropped, backendSilent, dnsSlow) != nil
@@ -149,13 +155,14 @@ func (r *request) isClaimedAt(now time.Duration) bool {
 	return c != nil && c.err == nil && now-c.from < slack && r.isSoleAttempt() && now <= r.wait().to
 }
 
-// checkNoOverload requires that a backlog does not overrun a service with most of its capacity to spare. The service
-// must have room for the requests that are documented to skip the backlog.
+// checkNoOverload requires that a backlog does not overrun a service with most of its capacity to
+// spare. The service must have room for the requests that are documented to skip the backlog.
 func (d *delivery) checkNoOverload() {
 	if d.busyWith == nil {
 		return
 	}
-	// The window grows regardless, and a cold service has less capacity to spare; see TestBacklogSparesColdService.
+	// The window grows regardless, and a cold service has less capacity to spare; see
+	// TestBacklogSparesColdService.
 	isCold := d.request.in.faultsIn(span{d.busyWith[0].from, d.from}, serviceCold) != nil
 	if !isCold && !d.skipsBacklog() && !slices.ContainsFunc(d.busyWith, (*delivery).skipsBacklog) {
 		d.request.report("lost to a backlog that overran the service")
@@ -178,15 +185,16 @@ func (d *delivery) checkCapacity() {
 func (d *delivery) skipsBacklog() bool {
 	r := d.request
 	failedOpen := !d.guarded
-	slowDial := d.dialTime() > 0                                        // such connections open together, as they would without the proxy
+	// such connections open together, as they would without the proxy
+	slowDial := d.dialTime() > 0
 	stalled := slices.ContainsFunc(r.calls(), func(c *storeCall) bool { // it waits only for as long as it was late
 		return c.err == nil && c.to <= d.from && c.length() > slack
 	})
 	return failedOpen || slowDial || stalled || d.isResend() || r.mayHaveHitLimit() || r.isUnrecognizedRetry()
 }
 
-// isUnrecognizedRetry reports whether r may be a retry that looks like a new key, because the earlier attempts
-// went to other instances, exceeded a limit, or ended too long ago.
+// isUnrecognizedRetry reports whether r may be a retry that looks like a new key, because the
+// earlier attempts went to other instances, exceeded a limit, or ended too long ago.
 func (r *request) isUnrecognizedRetry() bool {
 	wasRefused := r.in.Retries > 0 && r.in.instances.has(func(in *instance) bool { return in.signal.kind != "" })
 	isPrompt := r.in.Instances == 1 && r.in.Backoff < outageTimeout && r.op.deliveries.all()[0].request == r

@@ -23,8 +23,9 @@ func (r *request) checkPage() {
 	}
 }
 
-// checkNoNeedlessWait requires that a new key is forwarded immediately while the store and the service are healthy,
-// whatever other keys are doing. After a failure, it may wait briefly for a probe, and then for its turn.
+// checkNoNeedlessWait requires that a new key is forwarded immediately while the store and the
+// service are healthy, whatever other keys are doing. After a failure, it may wait briefly for a
+// probe, and then for its turn.
 func (r *request) checkNoNeedlessWait() {
 	in, arrival := r.in, span{r.from, r.from + probeGrace}
 	if !r.isSoleAttempt() || r.host == unknownHost || in.lastDisturbance(arrival.to) >= r.from || r.hadShutdown() {
@@ -39,11 +40,13 @@ func (r *request) checkNoNeedlessWait() {
 	}
 }
 
-// lastDisturbance returns until when requests can have waited for the faults and pauses that began before a time.
+// lastDisturbance returns until when requests can have waited for the faults and pauses that began
+// before a time.
 func (in *instance) lastDisturbance(before time.Duration) (end time.Duration) {
 	for _, f := range in.faultsIn(span{0, before}, slices.Concat(storeFaults, serviceFaults)...) {
 		end = max(end, f.noticedEnd())
-		// After a start, all hosts wait for one host's probe. Before the first success, that can be a stranger's host.
+		// After a start, all hosts wait for one host's probe. Before the first success, that can be
+		// a stranger's host.
 		if slices.Contains(portFaults, f.kind) && in.faultsIn(f.span, stranger) != nil && !in.hasVerified(mainHost) {
 			end = max(end, f.noticedEnd()+outageTimeout)
 		}
@@ -63,14 +66,17 @@ func (r *request) checkEndsInTime() {
 	if r.hadShutdown() && in.signal.kind == killed {
 		return
 	}
-	// outlasts reports whether r waited for longer than limit from the start, during one fault of the given kinds.
+	// outlasts reports whether r waited for longer than limit from the start, during one fault of
+	// the given kinds.
 	outlasts := func(limit time.Duration, kinds ...kind) bool {
 		period := span{r.from, r.from + limit + slack}
 		faults := in.faultsIn(period.extendBack(storeTimeout), slices.Concat(storeFaults, serviceFaults)...)
 		return wait.to > period.to && len(faults) == 1 && faults[0].covers(period) && slices.Contains(kinds, faults[0].kind)
 	}
-	if r.isSoleAttempt() && !r.hadPause() && r.host != unknownHost && in.Capacity == 0 { // a wait for a turn could come first
-		// A request that fails open reads its key before each wait, and a host stays down until the next request's probe.
+	// a wait for a turn could come first
+	if r.isSoleAttempt() && !r.hadPause() && r.host != unknownHost && in.Capacity == 0 {
+		// A request that fails open reads its key before each wait, and a host stays down until the
+		// next request's probe.
 		readsAgain := in.FailOpen && in.probes.has(func(p *probe) bool { return p.touches(wait) })
 		if outlasts(r.storeLimit()+storeTimeout, storeSilent, storeFrozen) && !readsAgain || outlasts(r.storeLimit(), storeDown) {
 			r.report("waited too long for the store")
@@ -79,12 +85,14 @@ func (r *request) checkEndsInTime() {
 			r.report("waited too long for a store that only reads")
 		}
 		if outlasts(outageTimeout+dialGrace, serviceStopped, serviceCrashed, packetsDropped, answers500, answers502, serviceFull) &&
-			(in.NoHealthPath || in.hasVerified(r.host)) { // otherwise, a failed start ends in a backlog first
+			// otherwise, a failed start ends in a backlog first
+			(in.NoHealthPath || in.hasVerified(r.host)) {
 			r.report("waited too long for the service")
 		}
 	}
 
-	// Whatever has happened, only the backlog or another request with the key can delay r afterward.
+	// Whatever has happened, only the backlog or another request with the key can delay r
+	// afterward.
 	recovered := max(in.lastDisturbance(wait.to), r.from) + probeGrace
 	limit := backlogLimit(recovered - r.op.requests.all()[0].from)
 	if in.Capacity > 0 {
@@ -126,7 +134,8 @@ func (r *request) checkGivesUpNoEarlier() {
 		}
 	case "store_unavailable":
 		tooManyWaiting := r.peakLoad() > in.MaxConcurrent/4
-		// After a failure, a claim may be the request's own, so waiting for it counts as waiting for the store.
+		// After a failure, a claim may be the request's own, so waiting for it counts as waiting
+		// for the store.
 		waitedForClaim := r.length() >= r.storeLimit() && !r.isAlone()
 		waitedInFull := in.timeWithoutStore(span{max(r.from, r.lastPause().to), r.to}) >= r.storeLimit()
 		switch {
@@ -141,21 +150,22 @@ func (r *request) checkGivesUpNoEarlier() {
 	}
 }
 
-// gaveUpBeforePause reports whether r had used up outage_timeout before the last pause was granted, and ended later
-// only because the store was slow to release its claim.
+// gaveUpBeforePause reports whether r had used up outage_timeout before the last pause was granted,
+// and ended later only because the store was slow to release its claim.
 func (r *request) gaveUpBeforePause() bool {
 	return slices.ContainsFunc(r.calls(), func(c *storeCall) bool {
 		return c.action == release && c.from-r.from >= outageTimeout && c.from <= r.lastPause().from && c.to == r.to
 	})
 }
 
-// checkDuplicate requires that only a simultaneous duplicate gets 409, which most clients treat as final. A retry
-// waits for the response instead, and gets it promptly.
+// checkDuplicate requires that only a simultaneous duplicate gets 409, which most clients treat as
+// final. A retry waits for the response instead, and gets it promptly.
 func (r *request) checkDuplicate() {
 	in := r.in
 	isSimultaneous := r.op.requests.has(func(other *request) bool {
 		seemsConnected := other.left >= r.from || other.hadStoreFault() || other.hadShutdown()
-		isRecent := r.from-other.from <= simultaneous || in.Resend // the proxy's own retry counts as a new request
+		// the proxy's own retry counts as a new request
+		isRecent := r.from-other.from <= simultaneous || in.Resend
 		return other != r && other.from <= r.to && (in.Reject || seemsConnected && isRecent)
 	})
 	tooManyWaiting := func() bool { return r.peakLoad() > in.MaxConcurrent/2 }
@@ -177,8 +187,8 @@ func (r *request) checkDuplicate() {
 	}
 }
 
-// checkPausesEnd requires that a pause ends soon after the service is ready. A health_path that has failed from the
-// start says nothing about that.
+// checkPausesEnd requires that a pause ends soon after the service is ready. A health_path that has
+// failed from the start says nothing about that.
 func (in *instance) checkPausesEnd() {
 	for _, p := range in.pauses.where(func(p pause) bool { return p.restarted != 0 && in.signal.kind == "" }) {
 		ready := p.restarted
@@ -193,7 +203,8 @@ func (in *instance) checkPausesEnd() {
 	}
 }
 
-// lastPause returns the last pause that was granted before r ended, or the zero span. A pause restarts r's limits.
+// lastPause returns the last pause that was granted before r ended, or the zero span. A pause
+// restarts r's limits.
 func (r *request) lastPause() (last span) {
 	for _, p := range r.in.pauses.all() {
 		if p.granted.from < r.to && p.granted.to > last.to {
@@ -203,8 +214,8 @@ func (r *request) lastPause() (last span) {
 	return last
 }
 
-// checkWaitsWithoutClaim requires that a new key is not claimed while it waits, because a crash would then lose it.
-// Only a claim that the store has granted late may wait.
+// checkWaitsWithoutClaim requires that a new key is not claimed while it waits, because a crash
+// would then lose it. Only a claim that the store has granted late may wait.
 func (r *request) checkWaitsWithoutClaim() {
 	if !r.isSoleAttempt() || r.hadStoreFault() || r.hadShutdown() {
 		return
@@ -225,11 +236,12 @@ func (r *request) checkWaitsWithoutClaim() {
 	}
 }
 
-// checkStoreCalls requires that an undisturbed request makes one call to claim and one to complete, and that a waiting
-// request does not spin.
+// checkStoreCalls requires that an undisturbed request makes one call to claim and one to complete,
+// and that a waiting request does not spin.
 func (r *request) checkStoreCalls() {
 	calls := slices.DeleteFunc(r.calls(), func(c *storeCall) bool { return c.action != read && c.action != claim && c.action != record })
-	// A burst of retries can overload the service. Its 503 starts a probe, and keys that wait for the probe make extra reads.
+	// A burst of retries can overload the service. Its 503 starts a probe, and keys that wait for
+	// the probe make extra reads.
 	metFullService := func(d *delivery) bool { return d.busyWith != nil && d.touches(r.extendBack(probeLag)) }
 	isUndisturbed := r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil
 	if len(calls) > 2 && isUndisturbed && !r.mayHaveHitCapacity() && !r.in.deliveries.has(metFullService) {

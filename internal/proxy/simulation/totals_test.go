@@ -9,12 +9,13 @@ import (
 )
 
 // The rules excuse each loss that has a documented reason, so a change can lose far more payments
-// without breaking one. These ceilings limit the totals of the fixed seeds. They are just beyond the
-// noise between runs, which this command shows:
+// without breaking one. These ceilings limit the totals of the fixed seeds. They are just beyond
+// the noise between runs, which this command shows:
 //
 //	make test SUITE=simulation ARGS='-run TestSeeds -count 20'
 //
-// A commit that raises a ceiling must say why. A commit that lowers a total should lower its ceiling.
+// A commit that raises a ceiling must say why. A commit that lowers a total should lower its
+// ceiling.
 const (
 	maxRanTwice = 116
 	maxLost     = 770

@@ -109,7 +109,8 @@ func AddIDs(res *http.Response) {
 type numberedStream struct {
 	io.ReadCloser
 	lineReader
-	prefix  string // random ID prefix, so that an ID from one execution never matches an event of another
+	// random ID prefix, so that an ID from one execution never matches an event of another
+	prefix  string
 	events  int
 	hasID   bool
 	hasData bool

@@ -40,7 +40,8 @@ func resume(chunks []string, id string) string {
 		if offset, found := finder.Scan([]byte(chunk)); found {
 			rest := chunk[offset:] + strings.Join(chunks[i+1:], "")
 			if offset == len(chunk) && strings.HasSuffix(chunk, "\r") {
-				return strings.TrimPrefix(rest, "\n") // the second half of a CRLF; clients ignore the empty line
+				// the second half of a CRLF; clients ignore the empty line
+				return strings.TrimPrefix(rest, "\n")
 			}
 			return rest
 		}

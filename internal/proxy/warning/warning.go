@@ -1,8 +1,9 @@
-// Package warning reports traffic that suggests a wrong setting. Each warning is counted by route and reason, is
-// logged at a limited rate together with its remedy, and is listed on the status page.
+// Package warning reports traffic that suggests a wrong setting. Each warning is counted by route
+// and reason, is logged at a limited rate together with its remedy, and is listed on the status
+// page.
 //
-// A warning is a guess that any client can trigger, so it must never affect a response, readiness, or an alert.
-// The package makes no store calls, and its memory does not grow with traffic.
+// A warning is a guess that any client can trigger, so it must never affect a response, readiness,
+// or an alert. The package makes no store calls, and its memory does not grow with traffic.
 package warning
 
 import (
@@ -36,15 +37,16 @@ func NewDetector(m *metrics.Metrics, log *zap.Logger) *Detector {
 	return &Detector{m, log, new(recentRequests)}
 }
 
-// A Watcher examines the traffic of one route under one configuration, so a reload clears its warnings. It is safe
-// for concurrent use.
+// A Watcher examines the traffic of one route under one configuration, so a reload clears its
+// warnings. It is safe for concurrent use.
 type Watcher struct {
 	detector        *Detector
 	rule            *policy.Rule
 	metrics         *metrics.Route
 	identityHeaders []string
-	seed            maphash.Seed // separates this Watcher's recent requests from those of all others
-	cookieChanges   atomic.Int64 // consecutive responses that changed a cookie that keys depend on
+	// separates this Watcher's recent requests from those of all others
+	seed          maphash.Seed
+	cookieChanges atomic.Int64 // consecutive responses that changed a cookie that keys depend on
 
 	mu   sync.Mutex
 	seen [len(texts)]occurrences
@@ -56,7 +58,8 @@ type occurrences struct {
 	last, logged time.Time
 }
 
-// Watch returns a new Watcher for rule. A rule without a name stands for the requests that match no route.
+// Watch returns a new Watcher for rule. A rule without a name stands for the requests that match no
+// route.
 func (d *Detector) Watch(rule *policy.Rule) *Watcher {
 	return &Watcher{
 		detector: d, rule: rule, metrics: d.metrics.Route(rule.Name),

@@ -6,19 +6,21 @@ import (
 	"time"
 )
 
-// A key's time limit in the queue depends only on its own delay, so no other request can extend it. A common limit
-// would release all remaining keys together.
+// A key's time limit in the queue depends only on its own delay, so no other request can extend it.
+// A common limit would release all remaining keys together.
 const (
-	// waitFactor is the ratio of that limit to the delay. The keys that reach it add an eighth to the usual load.
+	// waitFactor is the ratio of that limit to the delay. The keys that reach it add an eighth to
+	// the usual load.
 	waitFactor = 8
-	// maxExtraWait is how much the limit may exceed the delay, so that a pause of 15s fits a gateway's timeout of 60s.
+	// maxExtraWait is how much the limit may exceed the delay, so that a pause of 15s fits a
+	// gateway's timeout of 60s.
 	maxExtraWait = 25 * time.Second
 	// fixedWait is the limit if the window is fixed.
 	fixedWait = 30 * time.Second
 )
 
-// A Delay divides the time for which a key has waited into two parts: blocked by an outage or a pause, and queued for
-// a turn. The zero value means that nothing has delayed the key.
+// A Delay divides the time for which a key has waited into two parts: blocked by an outage or a
+// pause, and queued for a turn. The zero value means that nothing has delayed the key.
 type Delay struct {
 	since       time.Time
 	queuedSince time.Time     // zero while the key is blocked
@@ -28,7 +30,8 @@ type Delay struct {
 // IsZero reports whether nothing has delayed the key.
 func (d *Delay) IsZero() bool { return d.since.IsZero() }
 
-// Block notes that the key waits for something other than a turn. If that is its first wait, it counts from began.
+// Block notes that the key waits for something other than a turn. If that is its first wait, it
+// counts from began.
 func (d *Delay) Block(began time.Time) {
 	d.since = cmp.Or(d.since, began)
 	if !d.queuedSince.IsZero() {
@@ -37,7 +40,8 @@ func (d *Delay) Block(began time.Time) {
 	}
 }
 
-// Join adds a request for the key to q, and returns its Turn and the time at which it must stop waiting.
+// Join adds a request for the key to q, and returns its Turn and the time at which it must stop
+// waiting.
 func (d *Delay) Join(q *Queue) (_ *Turn, deadline time.Time) {
 	d.queuedSince = cmp.Or(d.queuedSince, time.Now())
 	d.since = cmp.Or(d.since, d.queuedSince)
@@ -52,9 +56,9 @@ func (d *Delay) Join(q *Queue) (_ *Turn, deadline time.Time) {
 // maxDelays limits a DelayCache to about 1.5 MiB.
 const maxDelays = 4096
 
-// A DelayCache passes a key's Delay from one request to its retry. Otherwise, the retries of impatient clients would
-// look like new keys, skip the queue, and multiply the load just after an outage. The zero value is an empty cache.
-// It is safe for concurrent use.
+// A DelayCache passes a key's Delay from one request to its retry. Otherwise, the retries of
+// impatient clients would look like new keys, skip the queue, and multiply the load just after an
+// outage. The zero value is an empty cache. It is safe for concurrent use.
 type DelayCache struct {
 	mu      sync.Mutex
 	entries map[string]cachedDelay

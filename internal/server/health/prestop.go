@@ -37,7 +37,8 @@ func (m *Monitor) preStop(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	limit := delay + m.options.ShutdownGrace
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(limit + 10*time.Second)) // replaces the server's WriteTimeout
+	// replaces the server's WriteTimeout
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(limit + 10*time.Second))
 	ctx, cancel := context.WithTimeout(r.Context(), limit)
 	defer cancel()
 

@@ -2,8 +2,8 @@ package health
 
 import "time"
 
-// A Warning describes traffic that suggests a wrong setting. Unlike a Condition, it is a guess that any client
-// can trigger, so it does not affect the instance's health.
+// A Warning describes traffic that suggests a wrong setting. Unlike a Condition, it is a guess that
+// any client can trigger, so it does not affect the instance's health.
 type Warning struct {
 	Route   string    `json:"route"` // empty for requests that match no route
 	Reason  string    `json:"reason"`

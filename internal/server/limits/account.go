@@ -13,8 +13,9 @@ import (
 // ClientMemory returns the limit on the memory that all Accounts may use, in bytes.
 func (l *Limits) ClientMemory() int64 { return l.maxClientBytes }
 
-// A Share says up to which use of the client memory a kind of request is admitted. Its value is the number
-// of units that must remain free for more important requests. A unit is 1/32 of the client memory, up to 8 MiB.
+// A Share says up to which use of the client memory a kind of request is admitted. Its value is the
+// number of units that must remain free for more important requests. A unit is 1/32 of the client
+// memory, up to 8 MiB.
 type Share int64
 
 // The shares, in order of increasing priority.
@@ -103,8 +104,9 @@ func (a *Account) Grow(n int64, share Share) bool {
 	return true
 }
 
-// GrowUnguarded is like Grow with ShareUnguarded, for a request that will be forwarded unguarded. Such a request
-// cannot take the memory that guarded requests need, so its client is then allowed to be slow; see Account.stall.
+// GrowUnguarded is like Grow with ShareUnguarded, for a request that will be forwarded unguarded.
+// Such a request cannot take the memory that guarded requests need, so its client is then allowed
+// to be slow; see Account.stall.
 func (a *Account) GrowUnguarded(n int64) bool {
 	ok := a.Grow(n, ShareUnguarded)
 	a.unguarded.Store(ok)
@@ -126,11 +128,12 @@ func (a *Account) TryGrow(n int64) bool {
 	return ok
 }
 
-// HasCapacity reports whether the current total is within share, if necessary after disconnecting stalled clients.
+// HasCapacity reports whether the current total is within share, if necessary after disconnecting
+// stalled clients.
 func (a *Account) HasCapacity(share Share) bool { return a.Grow(0, share) }
 
-// Admit reports whether another concurrent request is allowed, and if so, adds n bytes for forwarding
-// it. The caller must then call Limits.Done when the request finishes.
+// Admit reports whether another concurrent request is allowed, and if so, adds n bytes for
+// forwarding it. The caller must then call Limits.Done when the request finishes.
 //
 // The memory of an execution cannot be reclaimed, so executions must leave some for connections and
 // replays. A few are always admitted, so that a flood of new connections cannot lock them out.
@@ -178,12 +181,14 @@ func (a *Account) add(n int64) {
 // Reserve returns an empty reservation for the bodies of the account's request.
 func (a *Account) Reserve() Reservation { return Reservation{limits: a.limits, account: a} }
 
-// ensureCapacity reports whether n more bytes fit within share. It does not wait for disconnected clients
-// to free their memory, so the total may briefly exceed the share by up to a quarter. l.mu must be held.
+// ensureCapacity reports whether n more bytes fit within share. It does not wait for disconnected
+// clients to free their memory, so the total may briefly exceed the share by up to a quarter. l.mu
+// must be held.
 func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	limit := l.limit(share)
 	excess, tolerance := l.clientBytes+n-limit, limit/4
-	if share == ShareConnection { // a connection can wait, which slows a flood to the pace of the garbage collector
+	// a connection can wait, which slows a flood to the pace of the garbage collector
+	if share == ShareConnection {
 		tolerance = limit / 32
 	}
 	if excess > 0 {
@@ -192,7 +197,8 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 			return false
 		}
 	}
-	// Always try to free the memory that is shared with bodies, but reject only unguarded requests if that fails.
+	// Always try to free the memory that is shared with bodies, but reject only unguarded requests
+	// if that fails.
 	if !l.borrow(n, share) && share == ShareUnguarded {
 		return false
 	}
@@ -205,8 +211,8 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 	return true
 }
 
-// borrow reports whether the bodies leave room for n more bytes of client memory, if necessary after
-// disconnecting stalled clients. l.mu must be held.
+// borrow reports whether the bodies leave room for n more bytes of client memory, if necessary
+// after disconnecting stalled clients. l.mu must be held.
 func (l *Limits) borrow(n int64, share Share) bool {
 	excess := min(l.reserved, int64(l.config.MaxBufferedBytes)) - l.bodyLimit(n)
 	return excess <= 0 || l.reclaim(&l.byBuffers, excess, longPatience) || l.reclaim(&l.byBytes, excess, share.patience())
@@ -218,8 +224,9 @@ const (
 	exhausted       = "client memory exhausted"
 )
 
-// warn logs the use of memory, and suggests the size of a container in which the current clients and bodies
-// would use half of the share of unguarded requests, which is at least three quarters. l.mu must be held.
+// warn logs the use of memory, and suggests the size of a container in which the current clients
+// and bodies would use half of the share of unguarded requests, which is at least three quarters.
+// l.mu must be held.
 func (l *Limits) warn(message string) {
 	if entry := l.log.Check(zap.WarnLevel, message); entry != nil {
 		enough := budget.ContainerFor(2 * (l.clientBytes + l.reserved) / 3 * 4)

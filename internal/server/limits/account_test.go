@@ -97,8 +97,8 @@ func TestBuffersAreReclaimed(t *testing.T) {
 	})
 }
 
-// TestNormalClientsAreNotDisconnected fills the memory with running requests and one waiting client, and
-// then asks for that client's memory with the highest priority.
+// TestNormalClientsAreNotDisconnected fills the memory with running requests and one waiting
+// client, and then asks for that client's memory with the highest priority.
 func TestNormalClientsAreNotDisconnected(t *testing.T) {
 	const size = 32_000 // so that a unit is 1,000 bytes
 	for name, c := range map[string]struct {

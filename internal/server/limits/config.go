@@ -5,8 +5,8 @@ import "idemproxy/internal/setting"
 // Config limits the resources that guarded requests may use in this instance. A request that
 // exceeds a limit gets 503 overloaded, and its key is not claimed.
 type Config struct {
-	// MaxConcurrent limits the number of concurrent guarded requests. At the limit, only replays are served. 0
-	// means no limit.
+	// MaxConcurrent limits the number of concurrent guarded requests. At the limit, only replays
+	// are served. 0 means no limit.
 	MaxConcurrent int `yaml:"max_concurrent"`
 	// MaxBufferedBytes limits the memory for buffered bodies of guarded requests and responses. 0
 	// means a quarter of the container's memory, at most 256 MiB.

@@ -26,7 +26,8 @@ type Limits struct {
 	metrics        *metrics.Metrics
 	log            *zap.Logger // sampled to one line a minute for each message
 	maxClientBytes int64       // limit on clientBytes
-	sharedBytes    int64       // part of maxClientBytes that clients borrow from the memory for bodies
+	// part of maxClientBytes that clients borrow from the memory for bodies
+	sharedBytes int64
 
 	replaying atomic.Int64 // bytes of the replays that are waiting for a reservation
 
@@ -89,7 +90,8 @@ type Reservation struct {
 	limits  *Limits
 	account *Account // nil if disconnecting a client would not free the memory
 	bytes   int64
-	// following is the part of bytes that counts toward the share of duplicates; see GrowForFollower.
+	// following is the part of bytes that counts toward the share of duplicates; see
+	// GrowForFollower.
 	following int64
 }
 
@@ -110,8 +112,9 @@ func (r *Reservation) ResizeForStream(n int64) bool {
 	return true
 }
 
-// smallReservation is the size, in bytes, up to which a reservation has priority. Small reservations
-// do not queue and may exceed the limit by an eighth, so large bodies cannot lock them out.
+// smallReservation is the size, in bytes, up to which a reservation has priority. Small
+// reservations do not queue and may exceed the limit by an eighth, so large bodies cannot lock them
+// out.
 const smallReservation = 16 << 10
 
 // staysSmall reports whether r is still small after growing by n. limits.mu must be held.
@@ -142,8 +145,8 @@ func (r *Reservation) excess(divisor, n int64) int64 {
 	return r.limits.reserved + n - min(limit, r.limits.bodyLimit(0))
 }
 
-// bodyLimit returns what is left of MaxBufferedBytes after clients have borrowed from it, assuming that they
-// grow by n bytes. l.mu must be held.
+// bodyLimit returns what is left of MaxBufferedBytes after clients have borrowed from it, assuming
+// that they grow by n bytes. l.mu must be held.
 func (l *Limits) bodyLimit(n int64) int64 {
 	limit := int64(l.config.MaxBufferedBytes)
 	borrowed := l.clientBytes + n - (l.maxClientBytes - l.sharedBytes)
@@ -177,8 +180,8 @@ func (r *Reservation) reclaim(divisor, n int64) bool {
 	return l.reclaimForBodies(need, minStall)
 }
 
-// reclaimForBodies is like Limits.reclaim. If stalled bodies do not free enough, it takes back the memory
-// that idle connections have borrowed. l.mu must be held.
+// reclaimForBodies is like Limits.reclaim. If stalled bodies do not free enough, it takes back the
+// memory that idle connections have borrowed. l.mu must be held.
 func (l *Limits) reclaimForBodies(need int64, minStall time.Duration) bool {
 	if l.reclaim(&l.byBuffers, need, minStall) {
 		return true
@@ -239,8 +242,8 @@ func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n in
 	return nil
 }
 
-// await waits until a queued waiter is decided, or removes it when ctx is done. Meanwhile, the first
-// waiter in the queue reclaims memory from clients that stall.
+// await waits until a queued waiter is decided, or removes it when ctx is done. Meanwhile, the
+// first waiter in the queue reclaims memory from clients that stall.
 func (l *Limits) await(ctx context.Context, elem *list.Element) {
 	w := elem.Value.(*waiter)
 	for {
@@ -264,8 +267,8 @@ func (l *Limits) await(ctx context.Context, elem *list.Element) {
 	}
 }
 
-// reclaimForQueue frees memory for as much of the queue as possible. A long queue is more urgent, because
-// its requests use up the client memory and the concurrency limit. l.mu must be held.
+// reclaimForQueue frees memory for as much of the queue as possible. A long queue is more urgent,
+// because its requests use up the client memory and the concurrency limit. l.mu must be held.
 func (l *Limits) reclaimForQueue() {
 	const longQueue = 32
 	minStall := patience

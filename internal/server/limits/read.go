@@ -13,7 +13,8 @@ import (
 const firstStep = 4 << 10
 
 // Read reads body to EOF, growing the reservation as needed. It returns ErrFull if memory is not
-// available, even from stalled clients. The length argument is the declared length in bytes, or -1 if unknown.
+// available, even from stalled clients. The length argument is the declared length in bytes, or -1
+// if unknown.
 func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 	return read(body, length, func(n int64) error {
 		if !r.acquire(1, n) {

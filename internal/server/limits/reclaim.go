@@ -9,22 +9,22 @@ import (
 // How long a client must have stalled before it is disconnected to free memory.
 const (
 	patience = time.Second
-	// urgentPatience applies when an ordinary guarded request or a new connection needs memory during a
-	// flood of stalled requests, which can fill the memory in a fraction of a second.
+	// urgentPatience applies when an ordinary guarded request or a new connection needs memory
+	// during a flood of stalled requests, which can fill the memory in a fraction of a second.
 	urgentPatience = 20 * time.Millisecond
-	// longPatience applies to unguarded requests, which cannot take the memory of guarded ones, and to any
-	// request whose memory an unguarded one needs.
+	// longPatience applies to unguarded requests, which cannot take the memory of guarded ones, and
+	// to any request whose memory an unguarded one needs.
 	longPatience = 10 * time.Second
 	// minIdle protects the connection of a busy client between two requests.
 	minIdle = 100 * time.Millisecond
 )
 
-// scanInterval is how long a ranking is reused. Ranking all accounts for each request of a flood would
-// make the lock a bottleneck.
+// scanInterval is how long a ranking is reused. Ranking all accounts for each request of a flood
+// would make the lock a bottleneck.
 const scanInterval = 5 * time.Millisecond
 
-// A ranking lists the stalled accounts in the order in which they are disconnected to free one kind of
-// memory. It is guarded by Limits.mu.
+// A ranking lists the stalled accounts in the order in which they are disconnected to free one kind
+// of memory. It is guarded by Limits.mu.
 type ranking struct {
 	size    func(*Account) int64
 	scanned time.Duration // according to clock
@@ -38,8 +38,8 @@ type candidate struct {
 	size  int64
 	stall time.Duration
 	cost  float64 // bytes times seconds
-	// suspect means that the client could be either an attacker or merely slow. It is false for idle
-	// keep-alive connections, and for unguarded requests that have exceeded longPatience.
+	// suspect means that the client could be either an attacker or merely slow. It is false for
+	// idle keep-alive connections, and for unguarded requests that have exceeded longPatience.
 	suspect bool
 }
 
@@ -49,7 +49,8 @@ func (r *ranking) scan(accounts []*Account, now time.Duration) {
 		size, stall := r.size(a), a.stall(now)
 		switch {
 		case a.reclaimed != 0:
-			if now-a.reclaimed < patience { // after that, the memory belongs to an execution that continues
+			// after that, the memory belongs to an execution that continues
+			if now-a.reclaimed < patience {
 				r.freeing += size
 			}
 		case size > 0 && stall >= urgentPatience:
@@ -69,8 +70,8 @@ func (r *ranking) scan(accounts []*Account, now time.Duration) {
 
 // reclaim disconnects clients that have stalled for minStall until their sizes add up to need, and
 // reports whether that much memory is about to be freed. If there are not enough of them, it
-// disconnects none. To free client memory, it disconnects suspect clients only in a flood, that is, when
-// they hold at least two units (see Share). l.mu must be held.
+// disconnects none. To free client memory, it disconnects suspect clients only in a flood, that is,
+// when they hold at least two units (see Share). l.mu must be held.
 func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 	now := clock()
 	if now-r.scanned >= scanInterval {
@@ -115,12 +116,14 @@ func (l *Limits) expire(r *ranking, scanned time.Duration) {
 // isUnguardedOnly reports whether the account holds no memory that guarded requests need.
 func (a *Account) isUnguardedOnly() bool { return a.unguarded.Load() && a.buffered.Load() == 0 }
 
-// isStalled reports whether the account is still connected and has stalled for minStall. Limits.mu must be held.
+// isStalled reports whether the account is still connected and has stalled for minStall. Limits.mu
+// must be held.
 func (a *Account) isStalled(now, minStall time.Duration) bool {
 	return a.reclaimed == 0 && a.client != nil && a.stall(now) >= minStall
 }
 
-// stall returns how long the proxy has been waiting for the account's client, or 0 if that is normal.
+// stall returns how long the proxy has been waiting for the account's client, or 0 if that is
+// normal.
 func (a *Account) stall(now time.Duration) time.Duration {
 	if idle := a.Idle.duration(now); idle >= minIdle {
 		return idle

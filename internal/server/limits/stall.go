@@ -42,8 +42,8 @@ func (s *Stall) Reset() {
 	s.waited, s.moved = 0, 0
 }
 
-// Exempt means that an unguarded request may wait indefinitely from now on, as is normal for the request body
-// of a bidirectional stream. It is safe to call concurrently with the other methods.
+// Exempt means that an unguarded request may wait indefinitely from now on, as is normal for the
+// request body of a bidirectional stream. It is safe to call concurrently with the other methods.
 func (s *Stall) Exempt() { s.exempt.Store(true) }
 
 func (s *Stall) duration(now time.Duration) time.Duration {

@@ -57,8 +57,9 @@ func (t *connTracker) expectsRequest() bool {
 	return false
 }
 
-// closeUnused closes the connections that have not sent a request. It runs once http.Server.Shutdown has begun,
-// which would wait for those connections, although it no longer serves their requests.
+// closeUnused closes the connections that have not sent a request. It runs once
+// http.Server.Shutdown has begun, which would wait for those connections, although it no longer
+// serves their requests.
 func (t *connTracker) closeUnused() {
 	for _, c := range t.conns.Range {
 		c.(*trackedConn).closeIfUnused()
@@ -110,7 +111,8 @@ func (c *trackedConn) setState(state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.sweeps >= idleSweeps {
-		_ = c.conn.SetReadDeadline(time.Time{}) // a request arrived just before the deadline was set
+		// a request arrived just before the deadline was set
+		_ = c.conn.SetReadDeadline(time.Time{})
 	}
 	c.state, c.sweeps = state, 0
 }
@@ -167,7 +169,8 @@ func (c *trackedConn) sweep() {
 // goAway tells an HTTP/2 client to open no more streams; a request that is already on its way is
 // still served (RFC 9113, section 6.8). net/http has no API for that. Writing directly is safe
 // because net/http has finished writing, and no stream can start while the lock is held.
-// TestDrainClosesIdleConnections and TestDrainSparesSlowHTTP2Client in test/e2e/operations check that.
+// TestDrainClosesIdleConnections and TestDrainSparesSlowHTTP2Client in test/e2e/operations check
+// that.
 //
 // Closing is left to the client. A slow one may still be receiving its last response, and its next
 // WINDOW_UPDATE to a closed socket would reset the connection and discard the rest.

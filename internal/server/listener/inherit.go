@@ -10,11 +10,11 @@ import (
 // inheritedFD is the first descriptor that a service manager passes; see sd_listen_fds(3).
 const inheritedFD = 3
 
-// listenOrInherit binds addr, unless a service manager has passed a socket. That socket outlives the process, so
-// clients wait in the kernel's accept queue during a restart.
+// listenOrInherit binds addr, unless a service manager has passed a socket. That socket outlives
+// the process, so clients wait in the kernel's accept queue during a restart.
 //
-// The socket must be bound to addr. Otherwise, the proxy could be reachable from more networks than its
-// configuration says.
+// The socket must be bound to addr. Otherwise, the proxy could be reachable from more networks than
+// its configuration says.
 func listenOrInherit(addr string) (net.Listener, error) {
 	if os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) {
 		return net.Listen("tcp", addr)

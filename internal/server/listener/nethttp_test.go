@@ -115,7 +115,8 @@ func TestNetHTTPReadsOneFrameAtATime(t *testing.T) {
 			framer := http2.NewFramer(sent, c)
 			_ = framer.WriteSettings()
 			_, _ = c.Write(sent.Bytes())
-			awaitFrame(t, framer, http2.FrameSettings) // until now, net/http has used its buffer for HTTP/1
+			// until now, net/http has used its buffer for HTTP/1
+			awaitFrame(t, framer, http2.FrameSettings)
 
 			ends := []int{sent.Len()}
 			for i := range uint32(20) {

@@ -20,20 +20,23 @@ const (
 	tlsCost       = 32 << 10 // in addition to connCost
 	http2ConnCost = 20 << 10 // in addition to connCost
 	streamCost    = 20 << 10 // of an HTTP/2 request, in addition to requestCost
-	requestCost   = 12 << 10 // includes a plain HTTP/1.1 connection to the upstream, and a small copy buffer
-	responseCost  = 12 << 10 // of an unguarded response, whose handler needs a larger stack
-	fieldCost     = 128      // for each header field, in addition to two copies of its text
-	// ExecutionCost is the additional stack and the copy buffer of a guarded request that may be forwarded.
+	// includes a plain HTTP/1.1 connection to the upstream, and a small copy buffer
+	requestCost  = 12 << 10
+	responseCost = 12 << 10 // of an unguarded response, whose handler needs a larger stack
+	fieldCost    = 128      // for each header field, in addition to two copies of its text
+	// ExecutionCost is the additional stack and the copy buffer of a guarded request that may be
+	// forwarded.
 	ExecutionCost = 48 << 10
 	// CopyCost is the memory for streaming a body in one direction.
 	CopyCost = 32 << 10
-	// ordinaryHeaderCost is the cost of a header of about 16 KiB. Larger ones have a lower priority.
+	// ordinaryHeaderCost is the cost of a header of about 16 KiB. Larger ones have a lower
+	// priority.
 	ordinaryHeaderCost = 40 << 10
 )
 
-// streamWindow returns the HTTP/2 receive window of a stream, which is how much of an upload net/http
-// buffers until the handler reads it. It is small, so that a stalled upload cannot block the other streams
-// on its connection.
+// streamWindow returns the HTTP/2 receive window of a stream, which is how much of an upload
+// net/http buffers until the handler reads it. It is small, so that a stalled upload cannot block
+// the other streams on its connection.
 func streamWindow(l *limits.Limits) int64 { return min(max(l.ClientMemory()/2048, 64<<10), 256<<10) }
 
 // A Request accounts for the memory of one request, and tracks whether the proxy is waiting for its
@@ -97,7 +100,8 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 }
 
 // reject prepares the request for its rejection. Rejections do not count toward the client memory,
-// because a flood of them would lock out other requests. They are limited in size, number, and time.
+// because a flood of them would lock out other requests. They are limited in size, number, and
+// time.
 func (q *Request) reject() {
 	r := q.request
 	q.Rejected = true
@@ -106,7 +110,8 @@ func (q *Request) reject() {
 		return len(values) != 1 || len(name)+len(values[0]) > 256
 	})
 	for name, values := range r.Header {
-		r.Header[name] = slices.Clone(values) // net/http keeps the values of all fields in one array
+		// net/http keeps the values of all fields in one array
+		r.Header[name] = slices.Clone(values)
 	}
 	q.Close()
 	if r.ProtoMajor != 2 || q.conn == nil {
@@ -133,9 +138,9 @@ func headerCost(r *http.Request) int64 {
 	return int64(n + len(r.Trailer)*fieldCost)
 }
 
-// AdmitUnguarded reports whether there is memory to forward the request unguarded, which includes extra
-// bytes for its connection to the upstream. Unguarded requests can last indefinitely, so they never get
-// the memory that is kept for guarded ones.
+// AdmitUnguarded reports whether there is memory to forward the request unguarded, which includes
+// extra bytes for its connection to the upstream. Unguarded requests can last indefinitely, so they
+// never get the memory that is kept for guarded ones.
 func (q *Request) AdmitUnguarded(extra int64) bool {
 	if length := q.request.ContentLength; length > 0 {
 		extra += min(length, 2*CopyCost)
@@ -143,7 +148,8 @@ func (q *Request) AdmitUnguarded(extra int64) bool {
 		extra += CopyCost + CopyCost/2 // a copy buffer and a write buffer
 	}
 	if upstream.IsGRPC(q.request) {
-		q.Reading.Exempt() // either side of a gRPC stream may be silent, even before the response header
+		// either side of a gRPC stream may be silent, even before the response header
+		q.Reading.Exempt()
 	}
 	if !q.Rejected && !q.GrowUnguarded(extra) {
 		q.reject()
@@ -151,10 +157,12 @@ func (q *Request) AdmitUnguarded(extra int64) bool {
 	return !q.Rejected
 }
 
-// Responding reports that the response has begun. From then on, a client that sends nothing is not stalled.
+// Responding reports that the response has begun. From then on, a client that sends nothing is not
+// stalled.
 func (q *Request) Responding() {
 	q.Reading.Exempt()
-	q.TryGrow(responseCost) // thousands of long polls that are answered together must not lock out guarded requests
+	// thousands of long polls that are answered together must not lock out guarded requests
+	q.TryGrow(responseCost)
 }
 
 // End ends the accounting. net/http keeps an HTTP/2 request in memory until its last frame has been
@@ -165,16 +173,16 @@ func (q *Request) End() {
 		q.conn.awaitWrite()
 	}
 	if r := q.request; r.ProtoMajor == 1 && q.conn != nil {
-		// net/http keeps the request line until the next request. After an unread body, it keeps the
-		// whole header for half a second before it closes the connection.
+		// net/http keeps the request line until the next request. After an unread body, it keeps
+		// the whole header for half a second before it closes the connection.
 		kept := int64(len(r.Method) + len(r.RequestURI))
 		if r.ContentLength != 0 && !q.body.ended.Load() && !q.Rejected {
 			kept = q.header / 2
 		}
 		q.conn.keep(kept)
 	}
-	// Close may wait for a busy lock, and net/http has yet to send the end of the response. Detach comes last, because
-	// the connection then counts as idle, and may be closed to free memory.
+	// Close may wait for a busy lock, and net/http has yet to send the end of the response. Detach
+	// comes last, because the connection then counts as idle, and may be closed to free memory.
 	q.Close()
 	q.Detach()
 	if q.expiry != nil {
@@ -184,8 +192,8 @@ func (q *Request) End() {
 	}
 }
 
-// Detach separates the request from its ResponseWriter and its connection. Its memory stays accounted
-// for until End is called.
+// Detach separates the request from its ResponseWriter and its connection. Its memory stays
+// accounted for until End is called.
 func (q *Request) Detach() {
 	q.mu.Lock()
 	attached := q.writer != nil

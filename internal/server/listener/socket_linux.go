@@ -22,7 +22,8 @@ func hasUnread(conn *net.TCPConn) bool {
 	n := 0
 	raw, err := conn.SyscallConn()
 	if err == nil {
-		_ = raw.Control(func(fd uintptr) { n, err = unix.IoctlGetInt(int(fd), unix.SIOCINQ) }) // fails only if conn is closed
+		// fails only if conn is closed
+		_ = raw.Control(func(fd uintptr) { n, err = unix.IoctlGetInt(int(fd), unix.SIOCINQ) })
 	}
 	return n != 0 || err != nil
 }

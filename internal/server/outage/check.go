@@ -9,16 +9,17 @@ import (
 	"idemproxy/internal/upstream"
 )
 
-// A wrong health_path never passes, so one failed request would block new keys forever. To catch that mistake, the
-// detector checks the path right after a host's first successful request, when the service is known to work. If the
-// check fails, the path is distrusted until it passes. Each host has its own check, because a path can be right for
-// one host and wrong for another.
+// A wrong health_path never passes, so one failed request would block new keys forever. To catch
+// that mistake, the detector checks the path right after a host's first successful request, when
+// the service is known to work. If the check fails, the path is distrusted until it passes. Each
+// host has its own check, because a path can be right for one host and wrong for another.
 
 // maxCheckedHosts limits the checks, because clients choose the Host.
 const maxCheckedHosts = maxHosts / 2
 
-// checkPath probes the host of a successful request, unless health_path has passed there. One check runs at a time, so
-// that a path which hangs occupies only one of the service's workers. A later success makes up for a skipped check.
+// checkPath probes the host of a successful request, unless health_path has passed there. One check
+// runs at a time, so that a path which hangs occupies only one of the service's workers. A later
+// success makes up for a skipped check.
 func (d *Detector) checkPath(t upstream.Target) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -41,7 +42,8 @@ func (d *Detector) checkPath(t upstream.Target) {
 
 func (h *host) hasPassed() bool { return !h.lastPass.IsZero() }
 
-// blamesPath reports whether the failure of a probe that began at the given time shows that health_path is wrong.
+// blamesPath reports whether the failure of a probe that began at the given time shows that
+// health_path is wrong.
 func (h *host) blamesPath(probeBegan time.Time) bool {
 	return !h.hasPassed() && !h.checkBegan.IsZero() && !probeBegan.Before(h.checkBegan)
 }

@@ -8,10 +8,12 @@ import (
 	"idemproxy/internal/server/health"
 )
 
-// staleAfter is how long a host is still reported as down after its latest probe. Without traffic there are no probes.
+// staleAfter is how long a host is still reported as down after its latest probe. Without traffic
+// there are no probes.
 const staleAfter = 15 * time.Second
 
-// advice returns a suggestion about health_path if the probe has proved useless for h, and otherwise "".
+// advice returns a suggestion about health_path if the probe has proved useless for h, and
+// otherwise "".
 func (d *Detector) advice(h *host) string {
 	switch {
 	case h.state == distrusted && !d.options.DefaultPath:

@@ -10,16 +10,17 @@ import (
 	"idemproxy/internal/upstream"
 )
 
-// Clients choose the Host, so the table of hosts is limited. Hosts on which no request has succeeded may be made up,
-// so together they may fill at most half of the table.
+// Clients choose the Host, so the table of hosts is limited. Hosts on which no request has
+// succeeded may be made up, so together they may fill at most half of the table.
 const (
 	maxHosts         = 256
 	maxUnservedHosts = maxHosts / 2
 	maxHostLength    = 253 + len(":65535") // RFC 1035, section 2.3.4
 )
 
-// A servedSet remembers the target of each host's latest successful request. It has a fixed size and takes no lock,
-// because every success updates it. If two hosts hash to the same slot, the set remembers the more recent one.
+// A servedSet remembers the target of each host's latest successful request. It has a fixed size
+// and takes no lock, because every success updates it. If two hosts hash to the same slot, the set
+// remembers the more recent one.
 type servedSet struct {
 	seed    maphash.Seed
 	targets [1024]atomic.Pointer[upstream.Target]
@@ -54,22 +55,23 @@ func (s *servedSet) get(name string) *upstream.Target {
 	return nil
 }
 
-// nearest returns the target of the latest success on t's host, or else on any host, because a client may have
-// made up t. If no request has succeeded, it returns t.
+// nearest returns the target of the latest success on t's host, or else on any host, because a
+// client may have made up t. If no request has succeeded, it returns t.
 func (s *servedSet) nearest(t upstream.Target) upstream.Target {
 	return *cmp.Or(s.get(t.Host), s.latest.Load(), &t)
 }
 
 func (s *servedSet) has(name string) bool { return s.get(name) != nil }
 
-// mayBeGenuine reports whether a request has succeeded on h, which shows that a client has not made the host up.
-// Other hosts are left out of logs and health conditions. Until the instance's first success, every host qualifies.
+// mayBeGenuine reports whether a request has succeeded on h, which shows that a client has not made
+// the host up. Other hosts are left out of logs and health conditions. Until the instance's first
+// success, every host qualifies.
 func (d *Detector) mayBeGenuine(h *host) bool {
 	return d.served.has(h.target.Host) || d.served.latest.Load() == nil
 }
 
-// track returns the entry for t's host, and creates it if necessary. It returns nil if the name is too long, or if
-// the table is full and no entry can be evicted. d.mu must be held.
+// track returns the entry for t's host, and creates it if necessary. It returns nil if the name is
+// too long, or if the table is full and no entry can be evicted. d.mu must be held.
 func (d *Detector) track(t upstream.Target) *host {
 	if h := d.hosts[t.Host]; h != nil || len(t.Host) > maxHostLength {
 		return h
@@ -94,7 +96,8 @@ func (d *Detector) countUnserved() (n int) {
 	return n
 }
 
-// evict removes the least recently used host that is idle, and reports whether there was one. d.mu must be held.
+// evict removes the least recently used host that is idle, and reports whether there was one. d.mu
+// must be held.
 func (d *Detector) evict(evenIfServed bool) bool {
 	var oldest *host
 	for _, h := range d.hosts {

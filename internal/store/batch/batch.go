@@ -20,11 +20,12 @@ import (
 const (
 	// eager is the number of round trips that may be in flight before calls have to wait.
 	eager = 2
-	// minInterval is the minimum time between starting two round trips once the eager ones are in flight.
+	// minInterval is the minimum time between starting two round trips once the eager ones are in
+	// flight.
 	minInterval = 500 * time.Microsecond
-	// A store that can reply within nearLatency is slow only when it or this process is short of CPU.
-	// More round trips would make that worse, so they start only every nearInterval, to get past
-	// stalled ones.
+	// A store that can reply within nearLatency is slow only when it or this process is short of
+	// CPU. More round trips would make that worse, so they start only every nearInterval, to get
+	// past stalled ones.
 	nearLatency  = 2 * time.Millisecond
 	nearInterval = 5 * time.Millisecond
 	// workerLifetime is how long a goroutine is reused for Senders.
@@ -33,12 +34,13 @@ const (
 	MaxSize = 128
 )
 
-// ErrNotSent means that a call timed out or was canceled while it was queued. It will never be sent.
+// ErrNotSent means that a call timed out or was canceled while it was queued. It will never be
+// sent.
 var ErrNotSent = errors.New("not sent to the store")
 
 // A Sender performs one round trip. It may run past the deadline of ctx: it then still counts as in
-// flight, but each caller returns when its own context ends. A Sender must call take exactly once, even
-// if it fails, and store a result in each call that take returns. take may return no calls.
+// flight, but each caller returns when its own context ends. A Sender must call take exactly once,
+// even if it fails, and store a result in each call that take returns. take may return no calls.
 //
 // Calls remain queued until take is called, so a Sender should obtain its connection first.
 type Sender[T any] func(ctx context.Context, take func() []T)
@@ -47,8 +49,9 @@ type Sender[T any] func(ctx context.Context, take func() []T)
 // goroutines once it has been idle for a second.
 type Batcher[T any] struct {
 	// Connections, if set before the first call, returns the number of open connections. It is for
-	// Senders that cannot obtain a connection before they call take. Beyond the first few round trips,
-	// calls then stay queued for an open connection instead of waiting for a new one to be dialed.
+	// Senders that cannot obtain a connection before they call take. Beyond the first few round
+	// trips, calls then stay queued for an open connection instead of waiting for a new one to be
+	// dialed.
 	Connections func() int
 
 	send        Sender[T]
@@ -75,16 +78,17 @@ type call[T any] struct {
 	done   chan struct{} // closed when the call's round trip has ended, or the call was dropped
 }
 
-// New returns a Batcher that runs at most maxInFlight Senders concurrently, each with the given timeout.
+// New returns a Batcher that runs at most maxInFlight Senders concurrently, each with the given
+// timeout.
 func New[T any](maxInFlight int, timeout time.Duration, send Sender[T]) *Batcher[T] {
 	return &Batcher[T]{send: send, timeout: Timeout{Duration: timeout}, maxInFlight: max(maxInFlight, 1), fastest: timeout, wake: make(chan struct{})}
 }
 
 // Do passes value to a Sender and waits for that Sender to return.
 //
-// If ctx ends first, or value has been queued for too long, Do returns a context error. If the error also wraps
-// ErrNotSent, no Sender will see value. Otherwise the call may still be applied, and the caller must
-// not read the result, which the Sender may still write.
+// If ctx ends first, or value has been queued for too long, Do returns a context error. If the
+// error also wraps ErrNotSent, no Sender will see value. Otherwise the call may still be applied,
+// and the caller must not read the result, which the Sender may still write.
 func (b *Batcher[T]) Do(ctx context.Context, value T) error {
 	c := &call[T]{value: value, ctx: ctx, queued: time.Now(), done: make(chan struct{})}
 	b.mu.Lock()
@@ -107,9 +111,9 @@ func (b *Batcher[T]) Do(ctx context.Context, value T) error {
 	return fmt.Errorf("%w: %w", ErrNotSent, cmp.Or(ctx.Err(), context.DeadlineExceeded))
 }
 
-// TryAlone runs roundTrip on the caller's goroutine, in place of a Sender, if calls are arriving one at a
-// time, the server is responsive, and a connection is free. Otherwise it returns false, and the caller
-// should use Do, which handles cancellation and slow connections better.
+// TryAlone runs roundTrip on the caller's goroutine, in place of a Sender, if calls are arriving
+// one at a time, the server is responsive, and a connection is free. Otherwise it returns false,
+// and the caller should use Do, which handles cancellation and slow connections better.
 func (b *Batcher[T]) TryAlone(roundTrip func()) bool {
 	b.mu.Lock()
 	alone := !b.crowded && len(b.queue) == 0 && b.inFlight < min(eager, b.maxInFlight)
@@ -131,7 +135,8 @@ func (b *Batcher[T]) Len() int {
 	return len(b.queue)
 }
 
-// allConnectionsBusy reports whether every connection has a batch in flight. The caller must hold b.mu.
+// allConnectionsBusy reports whether every connection has a batch in flight. The caller must hold
+// b.mu.
 func (b *Batcher[T]) allConnectionsBusy() bool {
 	return b.Connections != nil && b.inFlight >= b.Connections()
 }
@@ -178,7 +183,8 @@ func (b *Batcher[T]) interval() time.Duration {
 	return max(floor, b.roundTrip/time.Duration(b.maxInFlight))
 }
 
-// work runs Senders for a while. A new goroutine for each would have to grow its stack several times.
+// work runs Senders for a while. A new goroutine for each would have to grow its stack several
+// times.
 func (b *Batcher[T]) work() {
 	for retire := time.After(workerLifetime); ; {
 		b.run()
@@ -221,8 +227,9 @@ func (b *Batcher[T]) finish(calls int, sent time.Time) {
 	b.dispatch()
 }
 
-// take removes up to MaxSize calls from the queue. It drops those whose context has ended, and those
-// that have waited for half of the timeout. They would probably time out in flight, and be in doubt.
+// take removes up to MaxSize calls from the queue. It drops those whose context has ended, and
+// those that have waited for half of the timeout. They would probably time out in flight, and be in
+// doubt.
 func (b *Batcher[T]) take() (calls []*call[T], values []T) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A Timeout limits the duration of calls. Calls that start at about the same time share one context,
-// and thus one timer. It is safe for concurrent use.
+// A Timeout limits the duration of calls. Calls that start at about the same time share one
+// context, and thus one timer. It is safe for concurrent use.
 type Timeout struct {
 	Duration time.Duration
 	latest   atomic.Pointer[context.Context]

@@ -85,7 +85,8 @@ func TestFailedWrite(t *testing.T) {
 	wantRecord(t, s, id, "response")
 }
 
-// If the file's pages can't be read, as on a failing disk, the store is unavailable. Its keys are not corrupt.
+// If the file's pages can't be read, as on a failing disk, the store is unavailable. Its keys are
+// not corrupt.
 func TestUnreadableFileIsAnOutage(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)

@@ -21,7 +21,8 @@ func TestFullDisk(t *testing.T) {
 	})
 }
 
-// A file opens even if the disk is too full to delete its expired entries, and reports the full disk.
+// A file opens even if the disk is too full to delete its expired entries, and reports the full
+// disk.
 func TestOpenOnFullDisk(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

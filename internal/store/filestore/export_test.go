@@ -36,8 +36,8 @@ func Plant(path string, id driver.ID, raw []byte) error {
 	})
 }
 
-// Expire makes the entries with the given IDs expired. The file must not be open in any store. It is
-// compacted, so that it has no free pages.
+// Expire makes the entries with the given IDs expired. The file must not be open in any store. It
+// is compacted, so that it has no free pages.
 func Expire(path string, ids []driver.ID) error {
 	old, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true})
 	if err != nil {

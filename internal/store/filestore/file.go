@@ -85,9 +85,9 @@ func openError(path string, err error) error {
 	}
 }
 
-// loadIndex indexes the unexpired entries of the file, which it opens read-only. In read-write mode,
-// bbolt would scan all pages in a separate goroutine, where a panic caused by a corrupt page could
-// not be recovered.
+// loadIndex indexes the unexpired entries of the file, which it opens read-only. In read-write
+// mode, bbolt would scan all pages in a separate goroutine, where a panic caused by a corrupt page
+// could not be recovered.
 func (f *file) loadIndex(path string, now int64) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -188,7 +188,9 @@ func (f *file) open(path string, isNew bool) (err error) {
 	f.allocated = info.Size()
 	err = f.db.Update(func(tx *bbolt.Tx) error {
 		if f.txID != 0 && tx.ID() != f.txID+1 {
-			return boltErrors.ErrTimeout // another process wrote to the file after loadIndex; openFile reports ErrTimeout as "in use"
+			// another process wrote to the file after loadIndex; openFile reports ErrTimeout as "in
+			// use"
+			return boltErrors.ErrTimeout
 		}
 		f.txID = tx.ID()
 		_, err := tx.CreateBucketIfNotExists([]byte(bucketName))
@@ -197,7 +199,8 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(path)) // sync the directory so that its entry for the file survives a power failure
+	// sync the directory so that its entry for the file survives a power failure
+	return syncDir(filepath.Dir(path))
 }
 
 func syncDir(path string) error {
@@ -240,7 +243,8 @@ func (f *file) snapshot(ctx context.Context) (*bbolt.Tx, error) {
 	tx, err := f.db.Begin(false)
 	if err == nil && tx.ID() != f.txID {
 		_ = tx.Rollback()
-		return nil, boltErrors.ErrDatabaseNotOpen // a commit failed, so the file is about to be closed
+		// a commit failed, so the file is about to be closed
+		return nil, boltErrors.ErrDatabaseNotOpen
 	}
 	return tx, err
 }

@@ -228,8 +228,8 @@ func (s *Store) List(ctx context.Context, filter driver.State, cursor string, li
 
 var errHasKey = errors.New("the file has a key")
 
-// HasNoKeys reports whether the whole file can be read, and holds only internal or expired entries. Unlike List, it
-// doesn't skip corrupt entries.
+// HasNoKeys reports whether the whole file can be read, and holds only internal or expired entries.
+// Unlike List, it doesn't skip corrupt entries.
 func (s *Store) HasNoKeys(ctx context.Context) bool {
 	f, err := s.begin(ctx)
 	if err != nil {
@@ -327,8 +327,9 @@ func (s *Store) now() int64 { return s.start.UnixMilli() + time.Since(s.start).M
 // just replaced the entry.
 var errMoved = fmt.Errorf("indexed entry is missing: %w", driver.ErrUnreadable)
 
-// get returns a copy of the entry for id, or nil if there is none. For large data, it calls allocate,
-// which may block. No transaction is open then, because one can block the writer and all other readers.
+// get returns a copy of the entry for id, or nil if there is none. For large data, it calls
+// allocate, which may block. No transaction is open then, because one can block the writer and all
+// other readers.
 func (f *file) get(id driver.ID, allocate func(n int) []byte) (*driver.Stored, error) {
 	buffer := []byte{}
 	for {
@@ -344,8 +345,8 @@ func (f *file) get(id driver.ID, allocate func(n int) []byte) (*driver.Stored, e
 	}
 }
 
-// copyEntry returns the entry with the given number, with its Data appended to buffer. If Data is large and
-// exceeds the capacity of buffer, copyEntry returns only its size.
+// copyEntry returns the entry with the given number, with its Data appended to buffer. If Data is
+// large and exceeds the capacity of buffer, copyEntry returns only its size.
 func (f *file) copyEntry(number uint64, buffer []byte) (copied *driver.Stored, size int, err error) {
 	err = recoverPanics(func() error {
 		return f.db.View(func(tx *bbolt.Tx) error {

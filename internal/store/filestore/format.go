@@ -12,8 +12,8 @@ import (
 //
 // Keys are 8-byte sequential entry numbers. Every change to an ID appends a new entry and deletes
 // the old one, so entries that are written together are adjacent, and the value for a number never
-// changes. The bucket's sequence holds the entry count. With hashed IDs as B+ tree keys, every write
-// would touch a random page.
+// changes. The bucket's sequence holds the entry count. With hashed IDs as B+ tree keys, every
+// write would touch a random page.
 //
 // A value has the following layout, with sizes in bytes and big-endian integers:
 //

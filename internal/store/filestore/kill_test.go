@@ -53,7 +53,8 @@ func writeForever(path string) {
 func TestKill(t *testing.T) {
 	t.Parallel()
 	path := newPath(t)
-	acked := map[driver.ID]bool{} // true if the record was acknowledged, false if only the claim was
+	// true if the record was acknowledged, false if only the claim was
+	acked := map[driver.ID]bool{}
 	for range 3 {
 		cmd := exec.Command(os.Args[0])
 		cmd.Env = append(os.Environ(), writerPathEnv+"="+path)

@@ -67,9 +67,9 @@ func (f *file) transact(now int64, fn func(*transaction)) error {
 	})
 }
 
-// commit deletes the given expired entries and applies the swaps in batch, as far as they fit in one
-// transaction. It returns the number of swaps processed. The next scan finds the expired entries
-// that did not fit.
+// commit deletes the given expired entries and applies the swaps in batch, as far as they fit in
+// one transaction. It returns the number of swaps processed. The next scan finds the expired
+// entries that did not fit.
 func (s *Store) commit(f *file, batch []*pendingSwap, old []expiredEntry) (n int, err error) {
 	err = f.transact(s.now(), func(t *transaction) {
 		t.maxSize, t.maxIDs = int64(s.config.MaxSize), s.maxIDs
@@ -85,8 +85,9 @@ func (s *Store) commit(f *file, batch []*pendingSwap, old []expiredEntry) (n int
 	return n, err
 }
 
-// deleteExpiredFrom deletes as many expired entries as fit in the transaction, starting at the given
-// entry number. It does not update the index. It returns the count, and the number to continue at.
+// deleteExpiredFrom deletes as many expired entries as fit in the transaction, starting at the
+// given entry number. It does not update the index. It returns the count, and the number to
+// continue at.
 func (t *transaction) deleteExpiredFrom(number uint64) (deleted, next uint64) {
 	var found []uint64
 	c, inRun := t.entries.Cursor(), false

@@ -131,10 +131,11 @@ func (s *Store) reopen(before *file) *file {
 	return f
 }
 
-// failed describes a failure of the whole file. It never wraps driver.ErrUnreadable, which is about one entry and
-// is final: a claim that gets it is neither retried nor rolled back.
+// failed describes a failure of the whole file. It never wraps driver.ErrUnreadable, which is about
+// one entry and is final: a claim that gets it is neither retried nor rolled back.
 func (s *Store) failed(err error) error {
-	if errors.Is(err, driver.ErrUnreadable) { // a failing disk causes the same faults as a corrupt file
+	// a failing disk causes the same faults as a corrupt file
+	if errors.Is(err, driver.ErrUnreadable) {
 		err = errors.New(err.Error())
 	}
 	return fmt.Errorf("cannot access %s (reopening it every %v); if the error persists, check the disk: %w", s.config.Path, reopenInterval, err)

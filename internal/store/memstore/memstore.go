@@ -70,7 +70,8 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 	return sh.get(id, d), nil
 }
 
-// List implements driver.Store. A page consists of whole shards, and the cursor is the next shard's index.
+// List implements driver.Store. A page consists of whole shards, and the cursor is the next shard's
+// index.
 func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return nil, "", err
@@ -112,7 +113,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// removeExpired deletes the entries that have expired at the given time, and reports whether there were any.
+// removeExpired deletes the entries that have expired at the given time, and reports whether there
+// were any.
 func (s *Store) removeExpired(now int64) bool {
 	removed := false
 	for i := range s.shards {

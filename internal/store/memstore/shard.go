@@ -9,7 +9,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A shard is an independently locked partition of a Store. It is small enough to be scanned while locked.
+// A shard is an independently locked partition of a Store. It is small enough to be scanned while
+// locked.
 type shard struct {
 	usage    *usage
 	now      func() int64 // called with mu held, so that time never goes backward for an entry
@@ -79,7 +80,8 @@ func (s *shard) list(page []driver.Entry, filter driver.State) ([]driver.Entry, 
 	return page, len(s.items)
 }
 
-// removeExpired deletes the items that have expired at the given time, and reports whether there were any.
+// removeExpired deletes the items that have expired at the given time, and reports whether there
+// were any.
 func (s *shard) removeExpired(now int64) bool {
 	if s.earliest.Load() > now {
 		return false
@@ -136,8 +138,8 @@ func sizeOf(id driver.ID, it driver.Stored) int64 {
 	return int64(len(id)+len(it.Token)+len(it.Data)) + entryOverhead
 }
 
-// A digest is a pointer-free map key for an ID: the first 192 bits of its SHA-256 hash. With the whole
-// hash, a map that has just grown would exceed entryOverhead.
+// A digest is a pointer-free map key for an ID: the first 192 bits of its SHA-256 hash. With the
+// whole hash, a map that has just grown would exceed entryOverhead.
 type digest [24]byte
 
 func digestOf(id []byte) digest {
@@ -174,8 +176,8 @@ func (u *usage) add(size int64) bool {
 // grow records a change in an entry's size, or returns false if the entry must not grow that much.
 //
 // Requests that were running when the store became full may exceed maxBytes with their records, but
-// not without limit, because a thousand of them could add a gigabyte. Large records get only half of
-// the allowance, so that they cannot crowd out ordinary ones, and small changes always succeed.
+// not without limit, because a thousand of them could add a gigabyte. Large records get only half
+// of the allowance, so that they cannot crowd out ordinary ones, and small changes always succeed.
 func (u *usage) grow(by int64) bool {
 	const small, large = 4 << 10, 64 << 10
 	allowance := max(u.maxBytes/2, 16<<20)

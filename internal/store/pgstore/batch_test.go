@@ -55,7 +55,8 @@ func wantSwapped(t *testing.T, swaps ...*swap) {
 	}
 }
 
-// enqueue starts swaps while all connections are taken. After free is called, they run as one batch.
+// enqueue starts swaps while all connections are taken. After free is called, they run as one
+// batch.
 func enqueue(t *testing.T, s *pgstore.Store, swaps ...*swap) (free func()) {
 	t.Helper()
 	wantState(t, s, "other", driver.Free) // creates the table
@@ -209,7 +210,8 @@ func testNoDeadlock(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-// testCachedPlans checks that statements that were prepared for an empty table don't scan a full one.
+// testCachedPlans checks that statements that were prepared for an empty table don't scan a full
+// one.
 func testCachedPlans(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec(pgstore.Schema("public.grown") + "ALTER TABLE grown SET (autovacuum_enabled = off); ANALYZE grown")
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.MaxConns, c.PurgeInterval = "public.grown", 1, time.Hour })
@@ -238,8 +240,8 @@ func testCachedPlans(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-// testCancelDuringCommit cancels a transaction too late to prevent its commit. With log_duration, the
-// server notices the cancellation after the commit and still replies with an error.
+// testCancelDuringCommit cancels a transaction too late to prevent its commit. With log_duration,
+// the server notices the cancellation after the commit and still replies with an error.
 func testCancelDuringCommit(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec(pgstore.Schema("public.canceled") + `CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS $$
 		BEGIN RETURN CASE WHEN pg_cancel_backend(pg_backend_pid()) THEN NEW END; END $$;
@@ -253,7 +255,8 @@ func testCancelDuringCommit(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-// testUnscannableRow checks that a row that the driver can't decode fails only the calls that read it.
+// testUnscannableRow checks that a row that the driver can't decode fails only the calls that read
+// it.
 func testUnscannableRow(t *testing.T, server *testenv.PostgresServer) {
 	server.Exec(pgstore.Schema("public.pinned") + "INSERT INTO pinned VALUES ('p:bad', 3, 't', now(), 'infinity', '')")
 	s := open(t, server.URL(), "p:", inTable("pinned"))
@@ -265,7 +268,8 @@ func testUnscannableRow(t *testing.T, server *testenv.PostgresServer) {
 	}
 }
 
-// testStaleStatements checks that batching resumes after DDL has invalidated the prepared statements.
+// testStaleStatements checks that batching resumes after DDL has invalidated the prepared
+// statements.
 func testStaleStatements(t *testing.T, server *testenv.PostgresServer) {
 	s := open(t, server.URL(), "", func(c *pgstore.Config) { c.Table, c.MaxConns = "public.altered", 1 })
 	for range 3 {

@@ -28,7 +28,8 @@ const (
 
 // health holds the state that Check reports.
 type health struct {
-	server atomic.Pointer[[]driver.Warning] // warnings about the server's settings, cached once the table exists
+	// warnings about the server's settings, cached once the table exists
+	server atomic.Pointer[[]driver.Warning]
 
 	mu       sync.Mutex
 	purgeErr error // first error since the last successful purge, or nil
@@ -111,7 +112,8 @@ func (s *Store) checkServer(ctx context.Context) (warnings []driver.Warning) {
 	return warnings
 }
 
-// isConclusive reports whether a query that ended with err succeeded, or got a lasting error from the server.
+// isConclusive reports whether a query that ended with err succeeded, or got a lasting error from
+// the server.
 func isConclusive(err error) bool {
 	if err == nil {
 		return true

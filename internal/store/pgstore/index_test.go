@@ -48,7 +48,8 @@ func TestPartialIndex(t *testing.T) {
 	schema := pgstore.Schema("idemproxy.idempotency_keys")
 	for _, damage := range []string{
 		"DROP INDEX idemproxy.idempotency_keys_unfinished",
-		"UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'idemproxy.idempotency_keys_unfinished'::regclass", // an interrupted build
+		// an interrupted build
+		"UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'idemproxy.idempotency_keys_unfinished'::regclass",
 	} {
 		if wantUnknownPages(t, s, 1); advised() {
 			t.Fatal("got a warning although the index exists")

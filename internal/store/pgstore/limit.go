@@ -13,7 +13,8 @@ import (
 	"idemproxy/internal/task"
 )
 
-// limitBackoff is how long calls share the open connections after the server has rejected another one.
+// limitBackoff is how long calls share the open connections after the server has rejected another
+// one.
 const limitBackoff = time.Second
 
 // A connectionLimit tracks whether the server has run out of connections.
@@ -23,16 +24,19 @@ type connectionLimit struct {
 	turn    chan struct{} // semaphore that lets callers get an open connection in order
 }
 
-// OnConnectionLimit registers a function to call with the error whenever the server has no connection left. Calls
-// then wait for one of the store's open connections, for up to half of the timeout.
+// OnConnectionLimit registers a function to call with the error whenever the server has no
+// connection left. Calls then wait for one of the store's open connections, for up to half of the
+// timeout.
 func (s *Store) OnConnectionLimit(report func(error)) { s.limit.report.Store(&report) }
 
-// note reports whether err means that PostgreSQL or PgBouncer has no connection left, and records that.
+// note reports whether err means that PostgreSQL or PgBouncer has no connection left, and records
+// that.
 func (l *connectionLimit) note(err error) bool {
 	if err == nil {
 		return false
 	}
-	if sqlState(err) != "53300" && !strings.Contains(err.Error(), "no more connections allowed") { // too_many_connections
+	// too_many_connections
+	if sqlState(err) != "53300" && !strings.Contains(err.Error(), "no more connections allowed") {
 		return false
 	}
 	l.reached.Store(new(time.Now()))
@@ -60,8 +64,8 @@ func (s *Store) usableConns() int {
 	return math.MaxInt
 }
 
-// acquireOpen waits for one of the open connections, and dials only if there is none. It has to poll, because the
-// pool waits only when it is full.
+// acquireOpen waits for one of the open connections, and dials only if there is none. It has to
+// poll, because the pool waits only when it is full.
 func (s *Store) acquireOpen(ctx context.Context) (*pgxpool.Conn, error) {
 	select {
 	case s.limit.turn <- struct{}{}:

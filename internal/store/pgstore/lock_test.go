@@ -25,7 +25,8 @@ func TestLockedRows(t *testing.T) {
 }
 
 // testLockedRows has another session lock ten rows, for which calls keep arriving at two instances.
-// Calls for other IDs must succeed meanwhile, and the waiting calls must finish once the locks are gone.
+// Calls for other IDs must succeed meanwhile, and the waiting calls must finish once the locks are
+// gone.
 func testLockedRows(t *testing.T, server *testenv.PostgresServer, url func(*testing.T) string) {
 	const (
 		rows    = 10
@@ -77,8 +78,8 @@ func testLockedRows(t *testing.T, server *testenv.PostgresServer, url func(*test
 	}
 }
 
-// An insert cannot skip a lock, so each attempt occupies a connection briefly. The number of attempts
-// must not grow with the number of calls for the ID.
+// An insert cannot skip a lock, so each attempt occupies a connection briefly. The number of
+// attempts must not grow with the number of calls for the ID.
 func TestOneCallPollsALockedRow(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)

@@ -110,7 +110,8 @@ func testConformance(t *testing.T, server *testenv.PostgresServer) {
 	})
 }
 
-// Tests with "PgBouncer" in their name are run by "make test SUITE=integration", not by "make test".
+// Tests with "PgBouncer" in their name are run by "make test SUITE=integration", not by "make
+// test".
 func TestPgBouncer(t *testing.T) {
 	t.Parallel()
 	testConformanceBehindPgBouncer(t, testenv.StartPostgres(t))

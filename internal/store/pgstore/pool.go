@@ -22,8 +22,9 @@ const (
 	// tried one after another.
 	hostTimeout = 2 * time.Second
 
-	// A connection that has been unused for idleTime is closed by the pool's next check. Each check changes which
-	// connection is used first, so with a period below idleTime, spare connections would take turns and stay open.
+	// A connection that has been unused for idleTime is closed by the pool's next check. Each check
+	// changes which connection is used first, so with a period below idleTime, spare connections
+	// would take turns and stay open.
 	idleTime        = 10 * time.Second
 	idleCheckPeriod = 15 * time.Second
 )
@@ -58,7 +59,8 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 	if err := setIdleDefaults(pool); err != nil {
 		return nil, err
 	}
-	// Connections that were opened together must not expire together, or calls would wait for a handshake.
+	// Connections that were opened together must not expire together, or calls would wait for a
+	// handshake.
 	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
 	// Do not ping connections before use. If a connection is broken, Store.run retries the
 	// statement.
@@ -88,10 +90,11 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 	return pgxpool.NewWithConfig(context.Background(), pool)
 }
 
-// setIdleDefaults makes the pool close spare connections soon, unless the URL says otherwise. The server's
-// connections are shared with the other instances, and often with the service.
+// setIdleDefaults makes the pool close spare connections soon, unless the URL says otherwise. The
+// server's connections are shared with the other instances, and often with the service.
 func setIdleDefaults(pool *pgxpool.Config) error {
-	given, err := pgconn.ParseConfig(pool.ConnString()) // unlike pgxpool, pgconn keeps the pool's parameters
+	// unlike pgxpool, pgconn keeps the pool's parameters
+	given, err := pgconn.ParseConfig(pool.ConnString())
 	if err != nil {
 		return errors.New("invalid PostgreSQL URL; use " + urlForm) // err may quote a password
 	}

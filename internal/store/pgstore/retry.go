@@ -28,9 +28,9 @@ var (
 )
 
 // run calls attempt, and then read if attempt succeeds, within the store's timeout. attempt reports
-// whether its transaction may have reached the server. run retries after transient failures and when
-// an attempt is inconclusive or blocked. The error wraps driver.ErrNotApplied only if it is certain that
-// no attempt was applied.
+// whether its transaction may have reached the server. run retries after transient failures and
+// when an attempt is inconclusive or blocked. The error wraps driver.ErrNotApplied only if it is
+// certain that no attempt was applied.
 func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent bool, err error), read func() error) error {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return err
@@ -39,7 +39,8 @@ func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent boo
 	defer cancel()
 	maybeApplied, start := false, time.Now()
 	for failures, blocked := 0, 0; ; {
-		existed := s.tableSeen.Load() // load first, because another call may create the table during the query
+		// load first, because another call may create the table during the query
+		existed := s.tableSeen.Load()
 		sent, err := attempt(ctx)
 		if err == nil {
 			s.tableSeen.Store(true)
@@ -69,10 +70,10 @@ func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent boo
 	}
 }
 
-// awaitRepeat reports whether to repeat an attempt that ended with err, and counts the blocked attempts.
-// A blocked call waits here instead of on the server, where it would occupy a connection. Its last
-// attempt starts early enough to get a reply. Letting a limited number of connections wait would not
-// be safe, because a pooler may have fewer.
+// awaitRepeat reports whether to repeat an attempt that ended with err, and counts the blocked
+// attempts. A blocked call waits here instead of on the server, where it would occupy a connection.
+// Its last attempt starts early enough to get a reply. Letting a limited number of connections wait
+// would not be safe, because a pooler may have fewer.
 func (s *Store) awaitRepeat(ctx context.Context, err error, blocked *int, elapsed time.Duration) bool {
 	if !errors.Is(err, errBlocked) && !isLockTimeout(err) {
 		return errors.Is(err, errRepeat)
@@ -117,7 +118,8 @@ func (s *Store) storeError(err error, maybeApplied bool) error {
 		return err
 	case s.ctx.Err() != nil:
 		return driver.NotApplied(driver.ErrClosed)
-	case state == "53000" || state == "53100" || state == "53200": // insufficient_resources, disk_full, out_of_memory
+	case state == "53000" || state == "53100" || state == "53200":
+		// insufficient_resources, disk_full, out_of_memory
 		return driver.NotApplied(fmt.Errorf("%w: %w", driver.ErrFull, err))
 	case state == "42501": // insufficient_privilege
 		return driver.NotApplied(fmt.Errorf("%w; %s", err, privilegeHint))
@@ -145,8 +147,8 @@ func isMissing(err error) bool {
 	return sqlState(err) == undefinedTable || sqlState(err) == undefinedColumn
 }
 
-// isLockTimeout reports whether a statement gave up on a lock. If the timeout fires just as the lock
-// is granted, the server may report a cancellation instead.
+// isLockTimeout reports whether a statement gave up on a lock. If the timeout fires just as the
+// lock is granted, the server may report a cancellation instead.
 func isLockTimeout(err error) bool { return sqlState(err) == "55P03" || sqlState(err) == "57014" }
 
 // isStale reports whether err indicates that a connection's prepared statements are unusable: DDL

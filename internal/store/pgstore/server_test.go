@@ -300,8 +300,8 @@ func TestRestart(t *testing.T) {
 	mustSwap(t, s, "new", free, newClaim())
 }
 
-// testRepeatedSwapCommits checks that a repeated swap rewrites its row without changing it. The first
-// attempt may be visible although its wait for a synchronous standby was interrupted.
+// testRepeatedSwapCommits checks that a repeated swap rewrites its row without changing it. The
+// first attempt may be visible although its wait for a synchronous standby was interrupted.
 func testRepeatedSwapCommits(t *testing.T, server *testenv.PostgresServer) {
 	s, c := open(t, server.URL(), "", inTable("repeated")), newClaim()
 	mustSwap(t, s, "id", free, c)

@@ -58,7 +58,8 @@ WHERE oid = to_regnamespace('{schema}') AND pg_has_role(nspowner, 'USAGE');
 // batch. A transaction runs sqlGet and then the writes, which return the IDs that they changed. The
 // statements use clock_timestamp() because now() does not advance while waiting for a lock.
 //
-// Pipelining one statement per call would be fast only with prepared statements, which many poolers lack.
+// Pipelining one statement per call would be fast only with prepared statements, which many poolers
+// lack.
 const (
 	columns = `clock_timestamp(), id, state, token, lease_until, expires_at, octet_length(data)`
 
@@ -66,10 +67,11 @@ const (
 	sqlGet = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $2 THEN data END FROM {table} WHERE id = ANY ($1)`
 
 	// sqlInsert creates entries or replaces expired ones. It takes the IDs, states, tokens, leases
-	// (ms), TTLs (ms), data, and a lock timeout (ms). It locks no row that is alive in its snapshot, but
-	// it cannot skip a locked expired row or an uncommitted insert. It sets the timeout itself, after it
-	// has locked the table, because VACUUM yields a table only to a transaction that keeps waiting.
-	// OFFSET 0 keeps the planner from turning the subquery into a join.
+	// (ms), TTLs (ms), data, and a lock timeout (ms). It locks no row that is alive in its
+	// snapshot, but it cannot skip a locked expired row or an uncommitted insert. It sets the
+	// timeout itself, after it has locked the table, because VACUUM yields a table only to a
+	// transaction that keeps waiting. OFFSET 0 keeps the planner from turning the subquery into a
+	// join.
 	sqlInsert = `INSERT INTO {table} AS e (id, state, token, lease_until, expires_at, data)
 SELECT id, state, token, clock_timestamp() + lease * interval '1 ms', clock_timestamp() + ttl * interval '1 ms', coalesce(data, '')
 FROM ROWS FROM (unnest($1), unnest($2), unnest($3), unnest($4), unnest($5), unnest($6)) AS op (id, state, token, lease, ttl, data)
@@ -79,8 +81,9 @@ ON CONFLICT (id) DO UPDATE SET state = excluded.state, token = excluded.token,
   lease_until = excluded.lease_until, expires_at = excluded.expires_at, data = excluded.data
 WHERE e.expires_at <= clock_timestamp() RETURNING id`
 
-	// lockExpected locks each unexpired row that has the expected version, and joins it to e. If the
-	// row is locked or has changed since the statement's snapshot, the join fails and the row is left alone.
+	// lockExpected locks each unexpired row that has the expected version, and joins it to e. If
+	// the row is locked or has changed since the statement's snapshot, the join fails and the row
+	// is left alone.
 	lockExpected = `, LATERAL (
   SELECT ctid, tableoid FROM {table} WHERE id = op.id AND token = op.old_token AND expires_at > clock_timestamp()
     AND (state = op.old_state OR op.old_state = 2 AND state = 1 AND lease_until <= clock_timestamp())
@@ -103,8 +106,8 @@ USING ROWS FROM (unnest($1), unnest($2), unnest($3)) AS op (id, old_state, old_t
 
 	// sqlList selects the rows in a range of IDs. Its parameters are the lower and upper bounds
 	// (both exclusive), the size above which a row's data is omitted, the maximum number of rows,
-	// whether to omit the data of recorded responses, and whether to skip them if an index allows it.
-	// Without the index, the search for a page of other rows could read the whole table.
+	// whether to omit the data of recorded responses, and whether to skip them if an index allows
+	// it. Without the index, the search for a page of other rows could read the whole table.
 	sqlList = `(` + listRange + ` AND state <> 3 AND $6 AND ` + hasIndex + ` ORDER BY id LIMIT $4)
 UNION ALL (` + listRange + ` AND NOT ($6 AND ` + hasIndex + `) ORDER BY id LIMIT $4) ORDER BY id`
 	listRange = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $3 AND NOT ($5 AND state = 3) THEN data END
@@ -117,8 +120,8 @@ FROM {table} WHERE id > $1 AND id < $2`
   ORDER BY expires_at LIMIT $1 FOR UPDATE SKIP LOCKED)) RETURNING expires_at)
 SELECT count(*), coalesce(max(expires_at), $2) FROM gone`
 
-	// sqlCheck returns whether fsync is on, whether the table may be replicated bidirectionally, and
-	// whether it lacks the partial index.
+	// sqlCheck returns whether fsync is on, whether the table may be replicated bidirectionally,
+	// and whether it lacks the partial index.
 	sqlCheck = `SELECT current_setting('fsync') = 'on', EXISTS (SELECT FROM pg_extension WHERE extname IN ('pgactive', 'bdr', 'spock'))
   OR EXISTS (SELECT FROM pg_publication_tables WHERE format('"%s"."%s"', schemaname, tablename) = '{table}')
   AND EXISTS (SELECT FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())),

@@ -22,9 +22,10 @@ const (
 	// Restrict the search path so that other schemas cannot shadow built-in functions such as
 	// clock_timestamp.
 	sqlSearchPath = "SET LOCAL search_path = pg_catalog, pg_temp"
-	// sqlSettings replaces sqlSearchPath for Get, Swap, and List, and returns the server's process ID first.
-	// It makes the commit durable, and it makes every plan an index scan. Otherwise, a plan that
-	// was cached while the table was empty would scan the whole table. %d is the lock timeout in ms.
+	// sqlSettings replaces sqlSearchPath for Get, Swap, and List, and returns the server's process
+	// ID first. It makes the commit durable, and it makes every plan an index scan. Otherwise, a
+	// plan that was cached while the table was empty would scan the whole table. %d is the lock
+	// timeout in ms.
 	sqlSettings = `SELECT pg_catalog.pg_backend_pid(), ARRAY[pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true),
   pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.set_config('plan_cache_mode', 'force_generic_plan', true),
   pg_catalog.set_config('enable_seqscan', 'off', true), pg_catalog.set_config('enable_bitmapscan', 'off', true),
@@ -59,8 +60,9 @@ var (
 
 // A session is what is known about the server process behind a connection.
 type session struct {
-	// direct reports that the connection has a server process of its own, so that it can use prepared
-	// statements. A connection pooler gives itself away by announcing a made-up process ID.
+	// direct reports that the connection has a server process of its own, so that it can use
+	// prepared statements. A connection pooler gives itself away by announcing a made-up process
+	// ID.
 	direct   bool
 	prepared map[*statement]bool
 	// responsive reports that the latest transaction took less than half of the timeout.
@@ -82,7 +84,8 @@ func sessionOf(conn *pgx.Conn) *session {
 // on first use.
 //
 // Parameters and results use the binary format, which does not depend on DateStyle, TimeZone, or
-// bytea_output. transact uses the low-level pgconn API because pgx needs another round trip for that.
+// bytea_output. transact uses the low-level pgconn API because pgx needs another round trip for
+// that.
 func transact(ctx context.Context, conn *pgx.Conn, prepare bool, steps ...step) error {
 	steps = append(append([]step{begin}, steps...), commit)
 	params, err := encode(conn, steps)
@@ -103,13 +106,15 @@ func transact(ctx context.Context, conn *pgx.Conn, prepare bool, steps ...step) 
 		}
 	}
 	err = receive(conn, pipeline, steps)
-	// Ignore any further error. The server may report a cancellation after it has confirmed the commit.
+	// Ignore any further error. The server may report a cancellation after it has confirmed the
+	// commit.
 	_ = pipeline.Close()
 	switch {
 	case prepare && isStale(err):
 		_ = conn.Close(ctx) // its replacement prepares the statements again
 	case !conn.IsClosed() && conn.PgConn().TxStatus() == 'E':
-		_ = conn.PgConn().Exec(ctx, "ROLLBACK").Close() // if this fails, the pool discards the connection
+		// if this fails, the pool discards the connection
+		_ = conn.PgConn().Exec(ctx, "ROLLBACK").Close()
 	}
 	return err
 }

@@ -22,8 +22,8 @@ const largeArgument = 16 << 10
 // Cluster client sits above the hooks, so it still routes each command and follows its redirects.
 // A Cluster pipeline would instead wait for its slowest node.
 //
-// The AutoPipeline of go-redis 9.23 is not used, because it ignores a command's context once it is queued.
-// A claim that timed out would still be sent, so no timeout could prove that a key is free.
+// The AutoPipeline of go-redis 9.23 is not used, because it ignores a command's context once it is
+// queued. A claim that timed out would still be sent, so no timeout could prove that a key is free.
 type batchHook struct {
 	client  *redis.Client
 	batcher *batch.Batcher[*redis.Cmd]
@@ -37,7 +37,8 @@ func (s *Store) enableBatching(client redis.UniversalClient) {
 	case *redis.ClusterClient:
 		client.OnNewNode(func(node *redis.Client) { s.enableBatching(node) })
 	case *redis.Client:
-		// Divide the pool, so that neither WAIT nor large commands can take the batches' connections.
+		// Divide the pool, so that neither WAIT nor large commands can take the batches'
+		// connections.
 		conns := client.Options().PoolSize
 		if s.waitReplicas > 0 {
 			conns /= 2 // the other half is for WAIT; see masterState.waits
@@ -101,12 +102,13 @@ func (h *batchHook) enqueue(ctx context.Context, cmd onceCmd) error {
 
 // send implements batch.Sender.
 func (h *batchHook) send(ctx context.Context, take func() []*redis.Cmd) {
-	// go-redis cannot reserve a connection before it has the commands, and PoolTimeout does not cover
-	// dialing. Give up early, so that the callers learn that nothing was sent before they time out.
-	// Cancellation does not affect a pipeline that already has its connection.
+	// go-redis cannot reserve a connection before it has the commands, and PoolTimeout does not
+	// cover dialing. Give up early, so that the callers learn that nothing was sent before they
+	// time out. Cancellation does not affect a pipeline that already has its connection.
 	//
-	// Only ReadTimeout and WriteTimeout limit the rest. A new connection may need part of the batch's
-	// time for the dial and for SELECT. If the batch's deadline then closed it, none would ever get warm.
+	// Only ReadTimeout and WriteTimeout limit the rest. A new connection may need part of the
+	// batch's time for the dial and for SELECT. If the batch's deadline then closed it, none would
+	// ever get warm.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer time.AfterFunc(h.client.Options().PoolTimeout, cancel).Stop()

@@ -184,7 +184,8 @@ func TestDeadMasterIsReplaced(t *testing.T) {
 	a.Kill()
 	a.shim.Close()
 	b.setSlot(t, a.tag, "node", b)
-	ctx, cancel := context.WithTimeout(t.Context(), longTimeout) // go-redis reloads the map after a minute anyway
+	// go-redis reloads the map after a minute anyway
+	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
 	defer cancel()
 	testenv.Eventually(t, "a claim on the new master", func() bool {
 		must(t, ctx.Err())
@@ -211,7 +212,8 @@ func TestBurstNeedsNoNewConnections(t *testing.T) {
 	var waits []func()
 	for range 20 {
 		waits = append(waits, queueClaims(t, s, []driver.ID{a.newID()}))
-		time.Sleep(2 * time.Millisecond) // let the batcher start another round trip, if it is going to
+		// let the batcher start another round trip, if it is going to
+		time.Sleep(2 * time.Millisecond)
 	}
 	resume()
 	for _, wait := range waits {

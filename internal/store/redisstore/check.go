@@ -96,7 +96,8 @@ func (s *Store) checkWith(ctx context.Context, probe func(context.Context, drive
 	}
 	failure := s.probeMasters(ctx, len(masters), probe)
 	var warnings []driver.Warning
-	for _, client := range masters { // check every master even after a failure, so that no result goes stale
+	// check every master even after a failure, so that no result goes stale
+	for _, client := range masters {
 		found, err := s.checkMaster(ctx, client)
 		if failure == nil || errors.Is(err, driver.ErrUnsafe) {
 			failure = err

@@ -61,7 +61,8 @@ func (s *Store) Shard(id driver.ID) string {
 // masters returns a client for each master, keyed by address.
 func (s *Store) masters(ctx context.Context) (map[string]*redis.Client, error) {
 	if single, ok := s.client().(*redis.Client); ok {
-		if single.PoolStats().TotalConns == 0 { // connect first, to detect whether the server is a Cluster node
+		// connect first, to detect whether the server is a Cluster node
+		if single.PoolStats().TotalConns == 0 {
 			if _, err := s.getUpTo(ctx, ".", 0); err != nil {
 				return nil, err
 			}

@@ -124,7 +124,8 @@ func testSlotMigration(t *testing.T, nodes []*testenv.RedisServer, c redisstore.
 	migrate(ids[0])
 	migrate(ids[1])
 	for i, id := range ids {
-		mustSwap(t, s, id, driver.Version{}, claimed) // repeat the claim on whichever node has the key
+		// repeat the claim on whichever node has the key
+		mustSwap(t, s, id, driver.Version{}, claimed)
 		mustSwap(t, s, id, claimed.Version(), newRecord("response"))
 		wantReplay(t, s, id, "response")
 		if i >= 2 {

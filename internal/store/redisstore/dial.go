@@ -127,11 +127,13 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("send HELLO: %w", err)
 	case strings.HasPrefix(text, "-DENIED"), strings.HasPrefix(text, "-ERR max number of clients"):
-		return nil, errors.New(strings.TrimSpace(text[1:])) // the server closes the connection after these errors
+		// the server closes the connection after these errors
+		return nil, errors.New(strings.TrimSpace(text[1:]))
 	case d.sentinel && isAuthFailure(text):
 		return nil, errors.New("authentication with a Sentinel failed; set redis.sentinel.password and, if the Sentinel uses ACLs, redis.sentinel.username")
 	case d.onHello != nil:
-		_, rest, _ := strings.Cut(text, "\r\nmode\r\n") // the value follows as a bulk string, such as "$7\r\ncluster"
+		// the value follows as a bulk string, such as "$7\r\ncluster"
+		_, rest, _ := strings.Cut(text, "\r\nmode\r\n")
 		if mode := strings.Split(rest, "\r\n"); len(mode) > 1 {
 			if err := d.onHello(mode[1]); err != nil {
 				return nil, err

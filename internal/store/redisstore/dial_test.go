@@ -43,7 +43,8 @@ func TestTimedOutCommandIsNotDelivered(t *testing.T) {
 	before := clients() // the pool may give the next command any of these connections
 	server.Pause()
 	id, c := newID(), newClaim()
-	c.Data = make([]byte, 1<<20) // larger than the server's receive buffer, smaller than the client's send buffer
+	// larger than the server's receive buffer, smaller than the client's send buffer
+	c.Data = make([]byte, 1<<20)
 	_, _, err := s.Swap(t.Context(), id, driver.Version{}, c)
 	wantInDoubt(t, err)
 	server.Resume()

@@ -26,8 +26,9 @@ func startDistantShim(t *testing.T, target string) *testenv.Shim {
 	return shim
 }
 
-// A new connection may need a second round trip, for SELECT or for the eviction policy. The resulting
-// timeout must not close the connection, because its replacement would need that round trip too.
+// A new connection may need a second round trip, for SELECT or for the eviction policy. The
+// resulting timeout must not close the connection, because its replacement would need that round
+// trip too.
 func TestDistantConnectionGetsWarm(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {

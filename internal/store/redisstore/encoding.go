@@ -79,7 +79,8 @@ func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if state <= 0 || err != nil {
 		return driver.Entry{}, driver.ErrUnreadable
 	}
-	token := strings.Clone(value[4:versionLength]) // a substring would keep the whole reply in memory
+	// a substring would keep the whole reply in memory
+	token := strings.Clone(value[4:versionLength])
 	stored := driver.Stored{
 		State: driver.State(state), Token: driver.Token(token), LeaseEnd: ttl - int64(margin),
 		Expiry: max(ttl, 1), // PTTL is 0 during a key's last millisecond

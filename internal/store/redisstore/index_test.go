@@ -280,8 +280,8 @@ func TestServiceRoutesByFirstKey(t *testing.T) {
 	wantNoIndex(t, f.Store, "it spreads keys")
 }
 
-// startRouter starts a Redis proxy. The route function gets the keys of a script, or nil for another command. It
-// returns either the server for the command, or an error reply.
+// startRouter starts a Redis proxy. The route function gets the keys of a script, or nil for
+// another command. It returns either the server for the command, or an error reply.
 func startRouter(t *testing.T, route func(keys []any) (*testenv.RedisServer, string)) redisstore.Config {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)

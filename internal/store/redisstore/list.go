@@ -19,7 +19,8 @@ import (
 type cursor struct {
 	address  string // of a master, or indexAddress
 	position uint64 // for SCAN or SSCAN
-	token    string // identifies the listing and its server; empty if the server can't have an index
+	// identifies the listing and its server; empty if the server can't have an index
+	token string
 }
 
 func parseCursor(text string) (c cursor, err error) {
@@ -41,8 +42,9 @@ func (c cursor) String() string {
 	return strings.TrimSpace(fmt.Sprintf("%s %d %s", c.address, c.position, c.token))
 }
 
-// List implements driver.Store. It runs SCAN on one master at a time, and fetches each page's entries in a
-// pipeline. For claims and unknown outcomes, it uses the index if possible; see index.go.
+// List implements driver.Store. It runs SCAN on one master at a time, and fetches each page's
+// entries in a pipeline. For claims and unknown outcomes, it uses the index if possible; see
+// index.go.
 func (s *Store) List(ctx context.Context, filter driver.State, from string, limit int) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, false); err != nil {
 		return nil, "", err
@@ -68,11 +70,12 @@ func (s *Store) List(ctx context.Context, filter driver.State, from string, limi
 	}), at.String(), nil
 }
 
-// listTimeouts is the time limit for a page, in multiples of store.timeout. A page takes up to six round trips.
+// listTimeouts is the time limit for a page, in multiples of store.timeout. A page takes up to six
+// round trips.
 const listTimeouts = 3
 
-// scan runs one SCAN, and returns the entries for the keys that it finds. With skipRecorded, it may omit
-// recorded responses, which make up most of the data.
+// scan runs one SCAN, and returns the entries for the keys that it finds. With skipRecorded, it may
+// omit recorded responses, which make up most of the data.
 func (s *Store) scan(ctx context.Context, at cursor, limit int, skipRecorded bool) (page []driver.Entry, next cursor, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
@@ -104,8 +107,8 @@ func (s *Store) scan(ctx context.Context, at cursor, limit int, skipRecorded boo
 	return page, next, err
 }
 
-// withoutRecorded omits the keys that are known to hold a recorded response. A plain command costs the server
-// much less than a script.
+// withoutRecorded omits the keys that are known to hold a recorded response. A plain command costs
+// the server much less than a script.
 func withoutRecorded(ctx context.Context, master redis.Cmdable, keys []string) (others []string) {
 	pipe, states := master.Pipeline(), make([]*redis.StringCmd, len(keys))
 	for i, key := range keys {
@@ -149,8 +152,8 @@ func (s *Store) getAll(ctx context.Context, master redis.Cmdable, keys []string)
 	return page, nil
 }
 
-// holdsOperation reports whether a Redis key is that of an operation. The length check excludes keys that belong to
-// another application whose prefix begins with this store's prefix.
+// holdsOperation reports whether a Redis key is that of an operation. The length check excludes
+// keys that belong to another application whose prefix begins with this store's prefix.
 func (s *Store) holdsOperation(key string) bool {
 	id, ok := strings.CutPrefix(key, s.keyPrefix)
 	return ok && len(id) == 43 && driver.IsListed(driver.ID(id))

@@ -22,7 +22,8 @@ import (
 // the entry. A failover can lose acknowledged writes that were not yet replicated; see
 // Config.WaitReplicas.
 //
-// A context deadline ends a call immediately, but cancellation may take effect only after the reply.
+// A context deadline ends a call immediately, but cancellation may take effect only after the
+// reply.
 type Store struct {
 	current            atomic.Pointer[redis.UniversalClient]
 	swap, get          *script
@@ -35,13 +36,15 @@ type Store struct {
 	states             sync.Map     // master address -> *masterState
 	connections        atomic.Int64 // number of connections opened so far
 
-	indexKey   string
-	noIndex    atomic.Pointer[string] // why the server can't have an index, or ""; nil until that is known
-	oneKeyOnly atomic.Bool            // the server rejects scripts with two keys
+	indexKey string
+	// why the server can't have an index, or ""; nil until that is known
+	noIndex    atomic.Pointer[string]
+	oneKeyOnly atomic.Bool // the server rejects scripts with two keys
 
-	mu         sync.Mutex
-	closed     bool
-	newCluster func() *redis.ClusterClient // creates a Cluster client; nil once the topology is known
+	mu     sync.Mutex
+	closed bool
+	// creates a Cluster client; nil once the topology is known
+	newCluster func() *redis.ClusterClient
 }
 
 // Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each
@@ -79,7 +82,8 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
 			found, err = s.Get(ctx, id)
 			if err == nil && found.Version() != expected {
-				return found, false, nil // the ID is taken, so report a conflict even on an unsafe master
+				// the ID is taken, so report a conflict even on an unsafe master
+				return found, false, nil
 			}
 			return driver.Entry{}, false, driver.NotApplied(cmp.Or(err, unsafe))
 		}
@@ -103,7 +107,8 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 	return found, err == nil, err
 }
 
-// conflict finishes a swap whose script replied with an entry that does not have the expected version.
+// conflict finishes a swap whose script replied with an entry that does not have the expected
+// version.
 func (s *Store) conflict(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry, reply any) (found driver.Entry, swapped bool, err error) {
 	found, err = decode(id, reply)
 	if err == nil {

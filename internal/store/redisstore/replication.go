@@ -15,8 +15,8 @@ import (
 // repeats the change on the new master if there was a failover.
 //
 // Renewals and unknown outcomes don't wait, because losing them leaves a claim that becomes an
-// unknown outcome anyway. Neither do reads, or changes to internal entries other than claims and markers.
-// Replays and running requests therefore keep working while the replicas are unreachable.
+// unknown outcome anyway. Neither do reads, or changes to internal entries other than claims and
+// markers. Replays and running requests therefore keep working while the replicas are unreachable.
 
 // probeReplicas runs before a claim is written to a free ID. Unless the latest WAIT succeeded, it
 // first checks that the replicas respond. Otherwise, each request during an outage of the replicas
@@ -93,7 +93,8 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 		// callers would wrongly conclude that the claim was never written.
 		return fmt.Errorf("%w; rolling back the claim failed: %v", err, rollbackErr)
 	case s.waitReplicas > 0 && rollback.IsDelete():
-		// A replica may have the claim but not the rollback, so the caller must repeat the rollback.
+		// A replica may have the claim but not the rollback, so the caller must repeat the
+		// rollback.
 		return fmt.Errorf("%w; the claim was rolled back on the master", err)
 	}
 	return driver.NotApplied(fmt.Errorf("%w; the claim was rolled back", err))

@@ -52,7 +52,8 @@ func (s *Store) send(ctx context.Context, args []any) (any, error) {
 	client := s.client()
 	err := client.Process(ctx, onceCmd{cmd})
 	if cluster, ok := client.(*redis.ClusterClient); ok && err != nil && serverReply(err) == "" {
-		// A dead master cannot redirect to its successor. The reload is asynchronous and rate-limited.
+		// A dead master cannot redirect to its successor. The reload is asynchronous and
+		// rate-limited.
 		cluster.ReloadState(ctx)
 	}
 	return cmd.Val(), err
@@ -74,7 +75,8 @@ func (s *Store) run(ctx context.Context, in *invocation) (any, error) {
 			return reply, nil
 		}
 		maybeApplied = maybeApplied || !isNotApplied(err)
-		if strings.HasPrefix(serverReply(err), "MOVED") { // the server is a Cluster node, although HELLO did not reveal that
+		// the server is a Cluster node, although HELLO did not reveal that
+		if strings.HasPrefix(serverReply(err), "MOVED") {
 			s.switchToCluster()
 		}
 		if attempt == maxRetries || !isTransient(err) || !task.Sleep(ctx, firstBackoff<<attempt) {

@@ -18,7 +18,8 @@ import (
 //
 // The remaining lease is PTTL minus the margin, so only the Redis server's clock matters.
 const (
-	versionLength = len("id2c") + driver.TokenLength // length of the header prefix that encodes a driver.Version
+	// length of the header prefix that encodes a driver.Version
+	versionLength = len("id2c") + driver.TokenLength
 	headerLength  = versionLength + 14
 )
 

@@ -15,7 +15,8 @@ func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *
 	// credentials to use. Connections to the master are authenticated by masterHook. All other
 	// connections authenticate with the Sentinel credentials on first use.
 	failover.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(ctx, opts.DialTimeout) // Pub/Sub connections are dialed without a deadline
+		// Pub/Sub connections are dialed without a deadline
+		ctx, cancel := context.WithTimeout(ctx, opts.DialTimeout)
 		defer cancel()
 		conn, err := connect(ctx, network, addr)
 		if err != nil {
@@ -23,7 +24,8 @@ func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *
 		}
 		return &sentinelConn{Conn: conn, addr: addr, dialer: sentinels, timeout: opts.DialTimeout}, nil
 	}
-	failover.MinIdleConns = 0 // otherwise, connections would be dialed before masterHook is installed
+	// otherwise, connections would be dialed before masterHook is installed
+	failover.MinIdleConns = 0
 	client := redis.NewFailoverClient(failover)
 	client.AddHook(masterHook{master})
 	return client

@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// withUser creates the ACL user documented in docs/operations/stores.md, applies the given additional ACL
-// rules, and returns a configuration for that user.
+// withUser creates the ACL user documented in docs/operations/stores.md, applies the given
+// additional ACL rules, and returns a configuration for that user.
 func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisstore.Config {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "operations", "stores.md"))
@@ -41,7 +41,8 @@ func TestFull(t *testing.T) {
 	s := open(t, withUser(t, server, "-hello", "-client"), prefix, longTimeout)
 	id, c := newID(), newClaim()
 	mustSwap(t, s, id, driver.Version{}, c)
-	must(t, server.Client().ConfigSet(t.Context(), "maxmemory", "500kb").Err()) // even an empty server exceeds this limit
+	// even an empty server exceeds this limit
+	must(t, server.Client().ConfigSet(t.Context(), "maxmemory", "500kb").Err())
 	fresh := newID()
 	for _, next := range []driver.Entry{c, {State: driver.Recorded, Token: c.Token, TTL: time.Hour, Data: []byte("x")}} {
 		_, _, err := s.Swap(t.Context(), fresh, driver.Version{}, next)

@@ -1,6 +1,7 @@
 // Package chart tests deploy/helm and deploy/kubernetes. It renders the chart with helm in every
 // supported setup, validates each manifest as a cluster would, and validates the embedded
-// configuration with the idemproxy binary. These tests need no cluster; `make test SUITE=kube` uses one.
+// configuration with the idemproxy binary. These tests need no cluster; `make test SUITE=kube` uses
+// one.
 package chart
 
 import (
@@ -44,8 +45,8 @@ func helm(args ...string) (string, error) {
 const chartDir = root + "/deploy/helm/idemproxy"
 
 // baseValues is the file that holds the chart's required values. Each of the other files in
-// testdata describes one setup and is applied on top of baseValues. `make test SUITE=kube` uses the same
-// files.
+// testdata describes one setup and is applied on top of baseValues. `make test SUITE=kube` uses the
+// same files.
 const baseValues = "testdata/needed.yml"
 
 // render renders the chart with the given values file and decodes the manifests.
@@ -139,8 +140,8 @@ func TestShop(t *testing.T) {
 	}
 }
 
-// TestShippedValuesAreStrict checks that the default values and every example are free of warnings, unless
-// their file says that it "fails `validate --strict`" and why.
+// TestShippedValuesAreStrict checks that the default values and every example are free of warnings,
+// unless their file says that it "fails `validate --strict`" and why.
 func TestShippedValuesAreStrict(t *testing.T) {
 	for name, extract := range map[string]*regexp.Regexp{
 		"deploy/helm/idemproxy/values.yaml":     regexp.MustCompile(`(?s)(.+)`),
@@ -190,8 +191,8 @@ func TestPlainManifests(t *testing.T) {
 	}
 }
 
-// TestSidecarPatch checks that the patch's variables fail `validate --strict` in the image, and pass with each of
-// the identities that its comments offer.
+// TestSidecarPatch checks that the patch's variables fail `validate --strict` in the image, and
+// pass with each of the identities that its comments offer.
 func TestSidecarPatch(t *testing.T) {
 	patch := string(read(t, root+"/deploy/kubernetes/example/sidecar-patch.yaml"))
 	pasted := strings.Replace(patch, "$patch: replace", "", 1)
@@ -327,7 +328,8 @@ func TestPreflight(t *testing.T) {
 	}
 }
 
-// TestCopiesOfContainers checks that the plain manifests match the other definitions of their containers.
+// TestCopiesOfContainers checks that the plain manifests match the other definitions of their
+// containers.
 func TestCopiesOfContainers(t *testing.T) {
 	last := func(found []object) core.PodSpec { return found[len(found)-1].pod().Spec }
 	plain := func(name string) core.PodSpec {

@@ -150,7 +150,8 @@ func checkSelectors(t *testing.T, found []object) {
 				t.Errorf("%s selects the pod of a Helm hook", o)
 			}
 			containers := pod.Spec.Containers
-			if _, err := strconv.Atoi(port); err == nil { // before Kubernetes 1.33, a sidecar's port is found only by number
+			// before Kubernetes 1.33, a sidecar's port is found only by number
+			if _, err := strconv.Atoi(port); err == nil {
 				containers = slices.Concat(containers, pod.Spec.InitContainers)
 			}
 			for _, c := range containers {

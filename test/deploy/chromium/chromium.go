@@ -14,7 +14,8 @@ import (
 func Start(program, profile string) (browser context.Context, quit func(), err error) {
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(program), chromedp.UserDataDir(profile),
 		chromedp.WSURLReadTimeout(time.Minute), chromedp.Flag("disable-dev-shm-usage", true), chromedp.Flag("lang", "en-US"),
-		chromedp.Flag("allow-pre-commit-input", true)) // otherwise, clicks before a page's first paint are dropped
+		// otherwise, clicks before a page's first paint are dropped
+		chromedp.Flag("allow-pre-commit-input", true))
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox) // Chromium's sandbox does not support root
 	}

@@ -270,7 +270,8 @@ func TestMountedFilesExist(t *testing.T) {
 	})
 }
 
-// checkReadable checks that path is a non-empty file or a directory that any container user can read.
+// checkReadable checks that path is a non-empty file or a directory that any container user can
+// read.
 func checkReadable(t *testing.T, path string) {
 	t.Helper()
 	info, err := os.Stat(path)

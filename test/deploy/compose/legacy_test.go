@@ -12,9 +12,9 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// TestLegacyShop checks the mounts and timeouts of the example in deploy/docker/legacy; test/integration/legacy
-// covers the example's behavior. Privileges aren't checked because the example deliberately uses
-// the images' default settings.
+// TestLegacyShop checks the mounts and timeouts of the example in deploy/docker/legacy;
+// test/integration/legacy covers the example's behavior. Privileges aren't checked because the
+// example deliberately uses the images' default settings.
 func TestLegacyShop(t *testing.T) {
 	p := load(t, []string{"legacy/compose.yaml"})
 	for _, s := range p.Services {

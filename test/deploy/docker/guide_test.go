@@ -14,7 +14,8 @@ import (
 	"idemproxy/test/deploy/traffic"
 )
 
-// This file runs the blocks of docs/guides/compose.md in front of an application that exits immediately on SIGTERM.
+// This file runs the blocks of docs/guides/compose.md in front of an application that exits
+// immediately on SIGTERM.
 
 // guideBlock returns the guide's first code block that is in the given language and contains text.
 func guideBlock(t *testing.T, language, text string) string {
@@ -28,7 +29,8 @@ func guideBlock(t *testing.T, language, text string) string {
 	return ""
 }
 
-// newPastedProject returns a project in an empty directory, to which the guide's service has been added.
+// newPastedProject returns a project in an empty directory, to which the guide's service has been
+// added.
 func newPastedProject(t *testing.T) *project {
 	t.Helper()
 	dir, provider := t.TempDir(), newProvider(t)
@@ -40,7 +42,8 @@ func newPastedProject(t *testing.T) *project {
 	return p
 }
 
-// unknownAfter runs a Compose command under load, after a change of the application, and counts the unknown outcomes.
+// unknownAfter runs a Compose command under load, after a change of the application, and counts the
+// unknown outcomes.
 func (p *project) unknownAfter(t *testing.T, args ...string) int {
 	t.Helper()
 	p.edit(t, "compose.yaml", `RELEASE: \w+`, "${0}a")

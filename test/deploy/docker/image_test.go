@@ -128,8 +128,8 @@ func TestImageErrors(t *testing.T) {
 	wantExit(t, dockerRun("--rm", "-e", "IDEMPROXY_UPSTREAM_URL=http://app:3000", "-e", "IDEMPROXY_STORE_TYPE=file", image), 1, "read-only file system")
 }
 
-// TestImageServes runs the image as docs/installation.md describes. The Compose examples cover Redis
-// and PostgreSQL.
+// TestImageServes runs the image as docs/installation.md describes. The Compose examples cover
+// Redis and PostgreSQL.
 func TestImageServes(t *testing.T) {
 	parallel(t)
 	const upstream = "IDEMPROXY_UPSTREAM_URL=http://127.0.0.1:3000"

@@ -17,7 +17,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// This file changes the one-file setup of docs/guides/compose.md, both as the guide says and with common mistakes.
+// This file changes the one-file setup of docs/guides/compose.md, both as the guide says and with
+// common mistakes.
 
 // heldKey is the held key of the guide's example.
 const heldKey = "order-17"
@@ -43,7 +44,8 @@ func (p *project) apply(t *testing.T) *exec.Cmd {
 	return p.guideCommand(t, "--check-store")
 }
 
-// holdKey gives heldKey an unknown outcome, by restarting the application after it has charged the payment.
+// holdKey gives heldKey an unknown outcome, by restarting the application after it has charged the
+// payment.
 func (p *project) holdKey(t *testing.T) {
 	t.Helper()
 	done := make(chan traffic.Response, 1)
@@ -63,7 +65,8 @@ func (p *project) retryHeldKey(t *testing.T, code string) {
 	}
 }
 
-// losesNothing checks that every payment completes exactly once while event runs. Single attempts may fail.
+// losesNothing checks that every payment completes exactly once while event runs. Single attempts
+// may fail.
 func (p *project) losesNothing(t *testing.T, event func(*traffic.Load)) {
 	t.Helper()
 	if result := p.underLoad(t, event); result.Completed != len(result.Keys) {
@@ -127,14 +130,17 @@ func TestAddingAnIdentity(t *testing.T) {
 		stdout, err := pause.StdoutPipe()
 		check(t, err)
 		check(t, pause.Start())
-		defer func() { _, _ = stdin.Close(), pause.Wait() }() // the command fails when its container stops
+		// the command fails when its container stops
+		defer func() { _, _ = stdin.Close(), pause.Wait() }()
 		if line, err := bufio.NewReader(stdout).ReadString('\n'); line != "paused\n" {
 			t.Fatalf("pause printed %q: %v", line, err)
 		}
-		run(t, p.guideCommand(t, "--state unknown")) // the clients retry immediately, so no further wait is needed
+		// the clients retry immediately, so no further wait is needed
+		run(t, p.guideCommand(t, "--state unknown"))
 		run(t, p.apply(t))
 	})
-	p.retryHeldKey(t, "key_reuse") // the header that the route matches is now part of the fingerprint
+	// the header that the route matches is now part of the fingerprint
+	p.retryHeldKey(t, "key_reuse")
 	wantExit(t, p.command("curl", "-sS", "-d", "", "-H", "Idempotency-Key: k", p.url+"/payments"), 0, "missing_identity")
 	wantExit(t, p.guideCommand(t, "undefined"), 0, `"code":"invalid_key"`)
 

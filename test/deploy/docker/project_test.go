@@ -22,7 +22,8 @@ import (
 const (
 	root  = "../../.."
 	image = "idemproxy:local"
-	// storeTimeout replaces the default, because parallel tests can starve a store of CPU time or disk access for longer.
+	// storeTimeout replaces the default, because parallel tests can starve a store of CPU time or
+	// disk access for longer.
 	storeTimeout = "timeout: 5s"
 )
 
@@ -153,7 +154,8 @@ func (p *project) edit(t *testing.T, file, pattern, replacement string) (undo fu
 }
 
 // useShop replaces the sample application with the test application, as a user would. The shop has
-// no health check, boots slowly, and calls a payment provider outside Docker. It also sets storeTimeout.
+// no health check, boots slowly, and calls a payment provider outside Docker. It also sets
+// storeTimeout.
 func (p *project) useShop(t *testing.T) {
 	t.Helper()
 	p.provider = newProvider(t)

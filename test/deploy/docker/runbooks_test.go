@@ -46,8 +46,8 @@ func find(t *testing.T, text, pattern string) string {
 
 func (p *project) shell(script string) *exec.Cmd { return p.command("sh", "-c", script) }
 
-// TestDataLoss follows the runbook after a store has lost everything. It must find a duplicate whose
-// first execution was logged by a proxy that redeploy.sh has replaced.
+// TestDataLoss follows the runbook after a store has lost everything. It must find a duplicate
+// whose first execution was logged by a proxy that redeploy.sh has replaced.
 func TestDataLoss(t *testing.T) {
 	parallel(t)
 	for file, loseData := range map[string]string{
@@ -120,7 +120,8 @@ func (p *project) awaitStore(t *testing.T) {
 	}
 }
 
-// resolveUnknownOutcome makes the application crash during a payment, and resolves the payment's key.
+// resolveUnknownOutcome makes the application crash during a payment, and resolves the payment's
+// key.
 func (p *project) resolveUnknownOutcome(t *testing.T) {
 	t.Helper()
 	key := rand.Text()

@@ -215,7 +215,8 @@ func (env environment) run(t *testing.T, f form, s scenario, config string) outc
 	return outcome{env.app.rows(t, text), regexp.MustCompile(f.done).MatchString(last)}
 }
 
-// TestGuideShowsRecipes checks that docs/guides/forms.md contains the routes that TestRecipes tests.
+// TestGuideShowsRecipes checks that docs/guides/forms.md contains the routes that TestRecipes
+// tests.
 func TestGuideShowsRecipes(t *testing.T) {
 	guide, err := os.ReadFile("../../../docs/guides/forms.md")
 	must(t, err)

@@ -18,7 +18,8 @@ routes:
   - {name: payments, path: /wp-admin/admin-post.php}
 `
 
-// WordPress answers 500 while its database is down. Only the operation that reveals the outage may fail.
+// WordPress answers 500 while its database is down. Only the operation that reveals the outage may
+// fail.
 func TestWordPressDatabaseRestart(t *testing.T) {
 	a := startWordPress(t)
 	dir := t.TempDir()

@@ -101,7 +101,8 @@ routes:
 	}
 }
 
-// submitAction opens a Next.js page, clicks its button while responses are held, and waits until no action is pending.
+// submitAction opens a Next.js page, clicks its button while responses are held, and waits until no
+// action is pending.
 func (v *visitor) submitAction(page, text string, clicks int) {
 	v.t.Helper()
 	v.open(page)

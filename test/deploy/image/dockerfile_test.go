@@ -273,7 +273,8 @@ func buildContext(t testing.TB) (files []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wanted := func(dir string) bool { // reports whether a negated ("!") pattern may include files under dir
+	// reports whether a negated ("!") pattern may include files under dir
+	wanted := func(dir string) bool {
 		return slices.ContainsFunc(patterns, func(p string) bool { return strings.HasPrefix(p, "!"+dir+"/") })
 	}
 	err = filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {

@@ -24,12 +24,13 @@ func (n *namespace) deployShop(args ...string) {
 	n.awaitRollout("deployment/shop")
 }
 
-// TestAdoption follows docs/guides/kubernetes.md to add the sidecar to an application under load, and to roll it back.
+// TestAdoption follows docs/guides/kubernetes.md to add the sidecar to an application under load,
+// and to roll it back.
 func TestAdoption(t *testing.T) {
 	n := newNamespace(t)
 	n.installRedis()
-	// The first rollout stops pods that clients are connected to directly. No proxy can protect those
-	// connections, so this application closes them itself.
+	// The first rollout stops pods that clients are connected to directly. No proxy can protect
+	// those connections, so this application closes them itself.
 	dir := n.example(`{name: GRACEFUL, value: "yes"}`)
 	// Kustomize keeps the flow style of a list that it merges the sidecar into.
 	write(t, dir+"/shop.yaml", replace(t, read(t, dir+"/shop.yaml"), "      containers:", `      initContainers: [{name: setup, image: "idemproxy:0.8.0", args: [version],
@@ -57,8 +58,8 @@ func TestAdoption(t *testing.T) {
 	})
 }
 
-// requireSwitch calls event under load. It checks that no request failed, and whether requests bypass
-// the proxy afterward.
+// requireSwitch calls event under load. It checks that no request failed, and whether requests
+// bypass the proxy afterward.
 func (n *namespace) requireSwitch(proxied bool, event func()) {
 	n.t.Helper()
 	result := n.underLoad("shop", traffic.Options{SendOnce: true}, func(load *traffic.Load) {
@@ -84,8 +85,8 @@ func (n *namespace) requireSamePods(args ...string) {
 	}
 }
 
-// TestAdoptionWithAbruptApplication shows that an application that loses requests in its own rollouts
-// loses none when pods with the sidecar are replaced, even by a rollback.
+// TestAdoptionWithAbruptApplication shows that an application that loses requests in its own
+// rollouts loses none when pods with the sidecar are replaced, even by a rollback.
 func TestAdoptionWithAbruptApplication(t *testing.T) {
 	n := newNamespace(t)
 	n.installRedis()

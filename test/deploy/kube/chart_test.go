@@ -53,8 +53,8 @@ func (n *namespace) installStandalone(preStop time.Duration, values string) {
 	n.awaitRollout("deployment/shop")
 }
 
-// awaitKeySettings waits until a workload's proxy has stored its key settings. A proxy that started before
-// its store does that up to five seconds after it has become ready.
+// awaitKeySettings waits until a workload's proxy has stored its key settings. A proxy that started
+// before its store does that up to five seconds after it has become ready.
 func (n *namespace) awaitKeySettings(workload string) {
 	n.t.Helper()
 	n.await("the key settings to be stored", func() bool {
@@ -172,7 +172,8 @@ func TestSidecarChart(t *testing.T) {
 	})
 }
 
-// TestDryRuns has the API server validate the chart with each of the values files in ../chart/testdata.
+// TestDryRuns has the API server validate the chart with each of the values files in
+// ../chart/testdata.
 func TestDryRuns(t *testing.T) {
 	n := newNamespace(t)
 	n.kubectl("create", "--filename", *crds)

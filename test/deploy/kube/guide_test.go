@@ -54,7 +54,8 @@ func addVariables(t *testing.T, dir, list string) (undo func()) {
 	return edit(t, dir+"/sidecar-patch.yaml", " env:\n", " env:\n"+strings.ReplaceAll(list, "- {", "            - {"))
 }
 
-// quickExample is like example, but the application listens immediately, so it is never the reason for an unready pod.
+// quickExample is like example, but the application listens immediately, so it is never the reason
+// for an unready pod.
 func (n *namespace) quickExample() (dir string) {
 	n.t.Helper()
 	dir = n.example()
@@ -76,7 +77,8 @@ func TestLaterChanges(t *testing.T) {
 		defer addVariables(n.t, dir, routes+"- {name: IDEMPROXY_ROUTES_1_IDENTITY_HEADER, value: X-Account}\n")()
 		n.requireFlawless("shop", 0, func() {
 			n.requireStall(dir, func(pod string) bool {
-				// The restart shows that the first attempt wrote nothing that would let the second one start.
+				// The restart shows that the first attempt wrote nothing that would let the second
+				// one start.
 				logs, _ := n.try("", "kubectl", "logs", pod, "--container", "idemproxy")
 				state := n.kubectl("get", "pod", pod, "--output", "jsonpath={..initContainerStatuses[0].restartCount} {..lastState.terminated.exitCode}")
 				return strings.Contains(logs, "key settings changed") && !strings.HasPrefix(state, "0") && strings.HasSuffix(state, " 2")
@@ -152,7 +154,8 @@ func TestMonitoring(t *testing.T) {
 		n.portForward("19090")
 		n.awaitPage("http://127.0.0.1:19090/metrics", "idemproxy_build_info")
 
-		// The cluster has no Prometheus Operator, so the test finds the PodMonitor's targets itself.
+		// The cluster has no Prometheus Operator, so the test finds the PodMonitor's targets
+		// itself.
 		var monitor monitoring.PodMonitor
 		if err := yaml.UnmarshalStrict([]byte(guideBlock(n.t, "PodMonitor")), &monitor); err != nil {
 			n.t.Fatal(err)

@@ -25,7 +25,8 @@ func TestWiringMistakes(t *testing.T) {
 	n.step("a wrong port name", func(n *namespace) {
 		defer edit(n.t, dir+"/sidecar-patch.yaml", "name: http,", "name: web,")()
 		n.requireFlawless("shop", 0, func() {
-			// The replacements correct the name. Without them, only the readiness probe catches the mistake.
+			// The replacements correct the name. Without them, only the readiness probe catches the
+			// mistake.
 			n.requireSamePods("apply", "--kustomize", dir)
 			write(n.t, dir+"/kustomization.yaml", "resources: [shop.yaml]\npatches: [{path: sidecar-patch.yaml}]\n")
 			n.requireStall(dir, n.repeatedEvent("Readiness probe errored"))
@@ -46,7 +47,8 @@ func TestWiringMistakes(t *testing.T) {
 	})
 }
 
-// requireStall applies dir, and waits until the new pod shows a symptom. It ends the test if that pod becomes ready.
+// requireStall applies dir, and waits until the new pod shows a symptom. It ends the test if that
+// pod becomes ready.
 func (n *namespace) requireStall(dir string, symptom func(pod string) bool) {
 	n.t.Helper()
 	old := n.pods("app=shop")
@@ -64,7 +66,8 @@ func (n *namespace) requireStall(dir string, symptom func(pod string) bool) {
 	})
 }
 
-// repeatedEvent returns a function that reports whether a pod has had five events that contain text.
+// repeatedEvent returns a function that reports whether a pod has had five events that contain
+// text.
 func (n *namespace) repeatedEvent(text string) func(pod string) bool {
 	return func(pod string) bool {
 		total := 0

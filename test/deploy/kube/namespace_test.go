@@ -34,8 +34,8 @@ var crds = flag.String("crds", "", "`directory` of the CustomResourceDefinitions
 const (
 	// bootDelay is how long the application takes to start listening.
 	bootDelay = 20 * time.Second
-	// slowest is the duration of the slowest payment in tests that restart the application. It is longer than the
-	// delay of /prestop.
+	// slowest is the duration of the slowest payment in tests that restart the application. It is
+	// longer than the delay of /prestop.
 	slowest = 10 * time.Second
 )
 
@@ -46,10 +46,12 @@ type namespace struct {
 	provider *traffic.Provider
 }
 
-// slots limits how many tests use the node at the same time. -test.parallel must exceed the number of tests.
+// slots limits how many tests use the node at the same time. -test.parallel must exceed the number
+// of tests.
 var slots = make(chan struct{}, 4)
 
-// runInParallel is like t.Parallel, but the tests that are declared first, which take longest, start first.
+// runInParallel is like t.Parallel, but the tests that are declared first, which take longest,
+// start first.
 func runInParallel(t *testing.T) {
 	select {
 	case slots <- struct{}{}:

@@ -11,7 +11,8 @@ import (
 	"idemproxy/test/deploy/traffic"
 )
 
-// installSidecar applies the example with the test application, and returns the example's directory.
+// installSidecar applies the example with the test application, and returns the example's
+// directory.
 func (n *namespace) installSidecar() (dir string) {
 	n.t.Helper()
 	n.installRedis()
@@ -65,7 +66,8 @@ func TestRedisFailures(t *testing.T) {
 		result := n.underLoad("shop", traffic.Options{}, func(load *traffic.Load) {
 			n.kubectl("scale", redis, "--replicas", "0")
 			n.kubectl("wait", "--for", "delete", "pod/idemproxy-redis-0", "--timeout", "2m")
-			// Outlast the readiness probes, which would take the pods out of the Service within 4 s.
+			// Outlast the readiness probes, which would take the pods out of the Service within 4
+			// s.
 			served := load.Result().Unguarded
 			load.Await("traffic during the outage", func(r traffic.Result) bool { return r.Failed > 0 && r.Unguarded > served+400 })
 			n.kubectl("scale", redis, "--replicas", "1")
@@ -99,7 +101,8 @@ func TestRedisFailures(t *testing.T) {
 		n.kubectl("scale", redis, "--replicas", "0")
 		n.kubectl("delete", "persistentvolumeclaim/data-idemproxy-redis-0")
 		n.kubectl("scale", redis, "--replicas", "1")
-		// A proxy detects data loss when its marker entry disappears. The newer pod may not have written one yet.
+		// A proxy detects data loss when its marker entry disappears. The newer pod may not have
+		// written one yet.
 		n.await("a proxy to report the loss", func() bool { return strings.Contains(n.proxyLogs("app=shop"), "store lost data") })
 		n.requireFlawless("shop", 0, func() {})
 	})
@@ -135,7 +138,8 @@ func (n *namespace) requireReplays(service string, keys []string) {
 	n.t.Logf("%d payments resent: 0 duplicates", len(keys))
 }
 
-// TestShippedManifests applies the example without any change, and then gives it a configuration file.
+// TestShippedManifests applies the example without any change, and then gives it a configuration
+// file.
 func TestShippedManifests(t *testing.T) {
 	n := newNamespace(t)
 	n.installRedis()

@@ -69,7 +69,8 @@ func TestDemoPayments(t *testing.T) {
 	}
 	b.checkAccessibility("payments")
 
-	// The visitor resolves the held key on the status page, and the next retry gets the recorded response.
+	// The visitor resolves the held key on the status page, and the next retry gets the recorded
+	// response.
 	before, status := totalCharges(t, url), openUnrestricted(t, url)
 	status.navigateBy("location.href = " + quote(js[string](b, "document.querySelector('.held a').href")))
 	key := js[string](b, "document.querySelector('.held code').textContent")

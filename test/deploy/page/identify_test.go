@@ -140,8 +140,8 @@ func TestMarkExecuted(t *testing.T) {
 	}
 }
 
-// The page shows warnings when an upstream ignores the operation ID, and when a lookup keeps missing requests
-// that succeeded.
+// The page shows warnings when an upstream ignores the operation ID, and when a lookup keeps
+// missing requests that succeeded.
 func TestRecoveryWarnings(t *testing.T) {
 	t.Parallel()
 	u := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "[]") }))

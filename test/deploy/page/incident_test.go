@@ -104,7 +104,8 @@ func TestUpstreamState(t *testing.T) {
 	b.until("/unreachable|down/.test(document.querySelector('#upstream-state').textContent)")
 }
 
-// A link from another origin signs in. The token survives a reload, but not a sign-out or a rejection.
+// A link from another origin signs in. The token survives a reload, but not a sign-out or a
+// rejection.
 func TestTokenLifetime(t *testing.T) {
 	t.Parallel()
 	const signedOut = "document.querySelector('#signin')?.hidden === false && sessionStorage.length === 0"

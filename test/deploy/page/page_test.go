@@ -79,7 +79,8 @@ func TestTrafficOverview(t *testing.T) {
 	b.waitText("#keys", "ago")
 	b.waitText("#summary-unknown", "2")
 
-	// Updates cause no noticeable layout shift, except that new unknown outcomes push down the sections below them.
+	// Updates cause no noticeable layout shift, except that new unknown outcomes push down the
+	// sections below them.
 	if shift := js[float64](b, `new Promise((done) => {
 		let sum = 0;
 		const moved = (e, selector) => e.sources.some((s) => s.node === document.querySelector(selector));

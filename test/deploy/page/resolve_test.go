@@ -93,7 +93,8 @@ func TestRecordResponse(t *testing.T) {
 	p := start(t, setup{upstream: u.URL, routes: routes})
 	b := open(t, p.control, "/", unauthorized+`|network: Failed to load resource: the server responded with a status of 400 \(Bad Request\)`)
 	p.mustSend(t, 502, "/api/orders/1", "drop-1", "{}")
-	time.Sleep(2 * time.Millisecond) // the list is sorted by claim time, which has millisecond resolution
+	// the list is sorted by claim time, which has millisecond resolution
+	time.Sleep(2 * time.Millisecond)
 	p.mustSend(t, 502, "/api/orders/1", "drop-2", "{}")
 	b.signIn()
 	b.waitRows(2)

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// Several clients send the same key and reference. The page says so, and records a response only for a named client.
+// Several clients send the same key and reference. The page says so, and records a response only
+// for a named client.
 func TestSharedReference(t *testing.T) {
 	t.Parallel()
 	var executions atomic.Int64
@@ -109,7 +110,8 @@ func TestRecordWithoutIdentity(t *testing.T) {
 	b.waitText("#record", "anyone who repeats the request with this key can receive the response")
 }
 
-// A selected key stays selected until it is resolved, and the confirmation lists it even if a search hides it.
+// A selected key stays selected until it is resolved, and the confirmation lists it even if a
+// search hides it.
 func TestSelectionSurvivesSearch(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
@@ -147,7 +149,8 @@ func TestSelectionSurvivesSearch(t *testing.T) {
 	}
 }
 
-// With 200 held keys and three traffic warnings, the first screen shows the keys' number, and no warning.
+// With 200 held keys and three traffic warnings, the first screen shows the keys' number, and no
+// warning.
 func TestFactsBeforeGuesses(t *testing.T) {
 	t.Parallel()
 	p := start(t, setup{upstream: newUpstream(t).URL, routes: `[{name: payments, path: /payments, identity_header: X-Account, reference: {json: /ref}},

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// countPauses runs a separate copy of scan.js against a listing with a given number of pages and of results on each.
-// The listing responds immediately, so a timer can fire between two requests only if the scan pauses.
+// countPauses runs a separate copy of scan.js against a listing with a given number of pages and of
+// results on each. The listing responds immediately, so a timer can fire between two requests only
+// if the scan pauses.
 const countPauses = `import("/scan.js?%[1]d-%[2]d").then(async (scan) => {
 	const pages = %[1]d, keys = Array(%[2]d).fill({ state: "unknown", key_hash: "a" });
 	let requests = 0, pauses = 0, timer;

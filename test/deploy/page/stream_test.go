@@ -59,7 +59,8 @@ func newModel(t *testing.T) *model {
 	mux.HandleFunc("POST /v1/chat/completions", m.write)
 	mux.HandleFunc("GET /lib/{file}", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/javascript")
-		http.ServeFile(w, r, eventSource+"/"+strings.TrimSuffix(r.PathValue("file"), ".js")+".js") // the library's imports omit the .js extension
+		// the library's imports omit the .js extension
+		http.ServeFile(w, r, eventSource+"/"+strings.TrimSuffix(r.PathValue("file"), ".js")+".js")
 	})
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `<!doctype html><link rel=icon href=data:,><p id=response></p>

@@ -10,7 +10,8 @@ const (
 	addUnreleased = `grep -qx '## Unreleased' CHANGELOG.md || perl -0777 -i -pe 's/^(?=## \d)/## Unreleased\n\n/m' CHANGELOG.md; ` + commit
 )
 
-// checkout returns a new repository with a copy of the working tree, whose changelog has unreleased changes.
+// checkout returns a new repository with a copy of the working tree, whose changelog has unreleased
+// changes.
 func checkout(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()

@@ -53,7 +53,8 @@ func start(t *testing.T, deb string) machine {
 		Pdeathsig:  syscall.SIGKILL,
 	}
 	m := machine{t: t}
-	testenv.StartProcess(t, cmd, func() error { // the cleanup kills PID 1, and so every process in the namespace
+	// the cleanup kills PID 1, and so every process in the namespace
+	testenv.StartProcess(t, cmd, func() error {
 		m.pid = strconv.Itoa(cmd.Process.Pid)
 		if state, _ := m.try("systemctl is-system-running"); state != "running" && state != "degraded" {
 			return fmt.Errorf("systemd is in state %q", state)
@@ -133,7 +134,8 @@ func TestPackage(t *testing.T) {
 	if _, err := exec.LookPath("dpkg-deb"); err != nil || os.Getuid() != 0 {
 		t.Skip("testing the package under systemd requires Debian and root")
 	}
-	analyze(t, "--version") // if systemd is not installed, this skips the test locally and fails it in CI
+	// if systemd is not installed, this skips the test locally and fails it in CI
+	analyze(t, "--version")
 	const (
 		install = "dpkg -i /idemproxy.deb"
 		file    = "/etc/idemproxy/idemproxy.yaml"
@@ -179,7 +181,8 @@ func TestPackage(t *testing.T) {
 	m.run("journalctl --no-pager -u idemproxy", `"msg":"stopped"`, "Deactivated successfully")
 }
 
-// testSocket enables the socket unit, and checks that no request is refused after a crash or during an upgrade.
+// testSocket enables the socket unit, and checks that no request is refused after a crash or during
+// an upgrade.
 func testSocket(m machine, install string) {
 	const (
 		pid     = "systemctl show -P MainPID idemproxy"

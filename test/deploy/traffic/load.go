@@ -62,9 +62,9 @@ func (r Result) Flawless() bool {
 	return r.Completed == len(r.Keys) && r.Duplicates+r.Failed+r.UnguardedFailed == 0
 }
 
-// A Load is a set of clients that send payments and unguarded GET requests. Three in four keep their
-// connection alive for as long as the server allows. A client retries a failed payment with the same
-// key, and sends each successful payment once more to check that it is replayed.
+// A Load is a set of clients that send payments and unguarded GET requests. Three in four keep
+// their connection alive for as long as the server allows. A client retries a failed payment with
+// the same key, and sends each successful payment once more to check that it is replayed.
 type Load struct {
 	tb      testing.TB
 	options Options
@@ -178,8 +178,8 @@ func (l *Load) pay(client *http.Client) payment {
 	return payment{key, slow, started, first}
 }
 
-// retryOldest checks that the oldest payment within Options.LateRetries is replayed. It returns the payments
-// that are still within that time.
+// retryOldest checks that the oldest payment within Options.LateRetries is replayed. It returns the
+// payments that are still within that time.
 func (l *Load) retryOldest(client *http.Client, recent []payment) []payment {
 	recent = slices.DeleteFunc(recent, func(p payment) bool { return time.Since(p.started) >= l.options.LateRetries })
 	if len(recent) == 0 {

@@ -40,7 +40,8 @@ func startPool(t *testing.T, c harness.Config) *service {
 	return s
 }
 
-// fill returns capacity payments that are held at the gate, followed by queueLength that wait for their turns.
+// fill returns capacity payments that are held at the gate, followed by queueLength that wait for
+// their turns.
 func (s *service) fill(t *testing.T) []payment {
 	t.Helper()
 	payments := paySteadily(s.Proxy, capacity, 0)

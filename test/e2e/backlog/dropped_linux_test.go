@@ -12,7 +12,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A lossyListener can drop SYN packets without root: Linux drops them while the accept queue is full.
+// A lossyListener can drop SYN packets without root: Linux drops them while the accept queue is
+// full.
 type lossyListener struct {
 	net.Listener
 	stall atomic.Pointer[harness.Gate]
@@ -59,15 +60,17 @@ func (l *lossyListener) resizeQueue(t *testing.T, size int) {
 	}
 }
 
-// A machine reboots, and its gateway starts before its service. The keys that connect before the first probe has
-// failed are lost. They are usually one or two, but a busy machine delays the probe, so the test counts them.
+// A machine reboots, and its gateway starts before its service. The keys that connect before the
+// first probe has failed are lost. They are usually one or two, but a busy machine delays the
+// probe, so the test counts them.
 func TestGatewayErrorsAfterDroppedPackets(t *testing.T) {
 	t.Parallel()
 	const keys = 40
 	l := &lossyListener{Listener: harness.Listen(t)}
 	s := serveShop(t, l, l.Addr().String(), harness.Patient)
 	stop := l.dropPackets(t)
-	payments := paySteadily(s.Proxy, keys, 107*time.Millisecond) // spreads the retransmissions, which follow whole seconds later
+	// spreads the retransmissions, which follow whole seconds later
+	payments := paySteadily(s.Proxy, keys, 107*time.Millisecond)
 	s.AwaitInFlight(t, keys)
 	s.failure.Store(http.StatusBadGateway)
 	stop()

@@ -1,5 +1,5 @@
-// Package backlog checks that the proxy's own waits do no harm: the queue that drains a backlog gradually or
-// enforces upstream.capacity, and the wait for an upstream that is not ready.
+// Package backlog checks that the proxy's own waits do no harm: the queue that drains a backlog
+// gradually or enforces upstream.capacity, and the wait for an upstream that is not ready.
 package backlog
 
 import (
@@ -43,14 +43,15 @@ func wantPaid(t *testing.T, up *harness.Upstream, payments ...payment) {
 	}
 }
 
-// A key's time limit in the queue grows with its delay, so most keys of this backlog stay queued for over ten seconds.
+// A key's time limit in the queue grows with its delay, so most keys of this backlog stay queued
+// for over ten seconds.
 const (
 	backlogSize     = 50
 	backlogInterval = 100 * time.Millisecond
 )
 
-// A service is an upstream and its proxy. It holds requests for /pay at a gate, because quick successes would empty
-// the queue before a test could act.
+// A service is an upstream and its proxy. It holds requests for /pay at a gate, because quick
+// successes would empty the queue before a test could act.
 type service struct {
 	*harness.ControlledProxy
 	up   *harness.Upstream
@@ -100,7 +101,8 @@ func (s *service) resume(t *testing.T) {
 	s.Call(t, "POST", "/resume?ready=/health", "").WantFresh(t, 200)
 }
 
-// waitsAfter returns how many requests have waited for the given reason, once n payments have been counted as executed.
+// waitsAfter returns how many requests have waited for the given reason, once n payments have been
+// counted as executed.
 func waitsAfter(t *testing.T, p *harness.Proxy, n int, reason string) int {
 	t.Helper()
 	p.AwaitMetricAtLeast(t, `requests_total{outcome="executed",route="payments"}`, float64(n))

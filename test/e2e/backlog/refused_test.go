@@ -24,7 +24,8 @@ func serve(t *testing.T, l net.Listener, h harness.Handler) *harness.Upstream {
 	return harness.ServeUpstream(t, l, &protocols, h)
 }
 
-// startWithShim starts a proxy that reaches its upstream through a shim, and waits for as long as a test needs.
+// startWithShim starts a proxy that reaches its upstream through a shim, and waits for as long as a
+// test needs.
 func startWithShim(t *testing.T, scheme, routes string, h harness.Handler) (*harness.Upstream, *harness.ControlledProxy, *testenv.Shim) {
 	t.Helper()
 	l := harness.Listen(t)
@@ -61,7 +62,8 @@ func wantKeys(t *testing.T, p *harness.ControlledProxy, query string, want int) 
 	}
 }
 
-// A balancer closes every other connection, like a round-robin TCP load balancer with one dead backend of two.
+// A balancer closes every other connection, like a round-robin TCP load balancer with one dead
+// backend of two.
 type balancer struct{ net.Listener }
 
 func (b balancer) Accept() (net.Conn, error) {
@@ -73,7 +75,8 @@ func (b balancer) Accept() (net.Conn, error) {
 	return b.Listener.Accept()
 }
 
-// The upstream uses HTTP/2, for which a connection that closes before the server's preface is a failed dial.
+// The upstream uses HTTP/2, for which a connection that closes before the server's preface is a
+// failed dial.
 func TestDeadBackendIsNoOutage(t *testing.T) {
 	t.Parallel()
 	const keys = 20
@@ -92,8 +95,8 @@ func TestDeadBackendIsNoOutage(t *testing.T) {
 	}
 }
 
-// Only new connections fail, as they do without DNS. The port never opens again. One payment keeps a
-// connection busy meanwhile, because an idle one could expire on a slow machine.
+// Only new connections fail, as they do without DNS. The port never opens again. One payment keeps
+// a connection busy meanwhile, because an idle one could expire on a slow machine.
 //
 // The simulation's TestPooledConnectionsOutlastDNSOutage has the races between the requests.
 func TestPooledConnectionEndsOutage(t *testing.T) {

@@ -11,8 +11,9 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// A shop is a service behind a gateway, with a verified health_path. Unlike a harness.Upstream, it counts only the
-// requests that have succeeded as executions. It holds requests for /job at its gate.
+// A shop is a service behind a gateway, with a verified health_path. Unlike a harness.Upstream, it
+// counts only the requests that have succeeded as executions. It holds requests for /job at its
+// gate.
 type shop struct {
 	service
 	port    *testenv.Shim // nil after serveShop
@@ -37,7 +38,8 @@ func startShop(t *testing.T, outageTimeout string) *shop {
 	return s
 }
 
-// serveShop starts a shop on l, which its proxy reaches at addr. Each request needs a new connection.
+// serveShop starts a shop on l, which its proxy reaches at addr. Each request needs a new
+// connection.
 func serveShop(t *testing.T, l net.Listener, addr, outageTimeout string) *shop {
 	t.Helper()
 	s := &shop{service: service{gate: harness.NewGate(t)}, executed: map[string]int{}}
@@ -70,7 +72,8 @@ func (s *shop) handle(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	harness.Created(w, r)
 }
 
-// repair ends the failure once each payment has either been answered or is waiting for the upstream.
+// repair ends the failure once each payment has either been answered or is waiting for the
+// upstream.
 func (s *shop) repair(t *testing.T, payments []payment) {
 	t.Helper()
 	harness.Eventually(t, "the payments to wait or fail", func() bool {
@@ -87,7 +90,8 @@ func answered(payments []payment) (n int) {
 	return n
 }
 
-// wantLostAtMost retries each failed payment once. It checks how many have never run, and that none has run twice.
+// wantLostAtMost retries each failed payment once. It checks how many have never run, and that none
+// has run twice.
 func (s *shop) wantLostAtMost(t *testing.T, limit int, payments []payment) {
 	t.Helper()
 	for _, p := range payments {
@@ -111,7 +115,8 @@ func (s *shop) wantLostAtMost(t *testing.T, limit int, payments []payment) {
 	}
 }
 
-// pooled returns a handler that runs at most size calls of h at a time, and passes further requests to overflow.
+// pooled returns a handler that runs at most size calls of h at a time, and passes further requests
+// to overflow.
 func pooled(size int, h, overflow harness.Handler) harness.Handler {
 	slots := make(chan struct{}, size)
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {

@@ -13,8 +13,8 @@ func newJob(host string) harness.Request {
 	return harness.Request{Target: "/job", Host: host, Key: harness.NewKey(), Body: harness.Unique("job")}
 }
 
-// wantNewKeysToPass checks that n new keys run without queueing while the jobs are held, and that the jobs run afterward.
-// Impatient clients would give up in the queue.
+// wantNewKeysToPass checks that n new keys run without queueing while the jobs are held, and that
+// the jobs run afterward. Impatient clients would give up in the queue.
 func (s *shop) wantNewKeysToPass(t *testing.T, n int, jobs []payment) {
 	t.Helper()
 	s.gate.AwaitArrival(t)
@@ -29,8 +29,9 @@ func (s *shop) wantNewKeysToPass(t *testing.T, n int, jobs []payment) {
 	s.wantLostAtMost(t, 0, jobs)
 }
 
-// There is no outage. A stranger collects rejected keys on an unknown host, and repeats them all on the real one,
-// just after a bad request has raised a false alarm there. The alarm delays them for at most 100 ms.
+// There is no outage. A stranger collects rejected keys on an unknown host, and repeats them all on
+// the real one, just after a bad request has raised a false alarm there. The alarm delays them for
+// at most 100 ms.
 func TestStrangersKeysDelayNoOtherKey(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, harness.Impatient)
@@ -71,7 +72,8 @@ func TestStrangersKeysDelayNoOtherKey(t *testing.T) {
 	s.wantNewKeysToPass(t, 50, jobs)
 }
 
-// The outage lasts for several times outage_timeout, and each job retries until the service is back.
+// The outage lasts for several times outage_timeout, and each job retries until the service is
+// back.
 func TestOldJobsDelayNoNewKey(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, harness.Impatient)
@@ -93,8 +95,9 @@ func TestOldJobsDelayNoNewKey(t *testing.T) {
 	s.wantNewKeysToPass(t, 100, jobs)
 }
 
-// restartUnderLoad sends 30 payments a second while the port is closed for three seconds, and for five seconds
-// afterward. During that time, each takes the given latency. Those that don't fit into the pool go to overflow.
+// restartUnderLoad sends 30 payments a second while the port is closed for three seconds, and for
+// five seconds afterward. During that time, each takes the given latency. Those that don't fit into
+// the pool go to overflow.
 func (s *shop) restartUnderLoad(t *testing.T, latency time.Duration, poolSize int, overflow harness.Handler) []payment {
 	t.Helper()
 	const interval = time.Second / 30
@@ -115,21 +118,24 @@ func (s *shop) restartUnderLoad(t *testing.T, latency time.Duration, poolSize in
 	listen(t, s.port)
 	var live []payment
 	for began := time.Now(); time.Since(began) < 5*time.Second; time.Sleep(interval) {
-		if len(live)-answered(live) < int(latency/interval) { // so that a stall of the machine causes no burst
+		// so that a stall of the machine causes no burst
+		if len(live)-answered(live) < int(latency/interval) {
 			live = append(live, pay(s.Proxy))
 		}
 	}
 	return append(delayed, live...)
 }
 
-// At its usual 600 ms for each payment, the service is 30% busy. After a restart, it is 2.5 times slower.
+// At its usual 600 ms for each payment, the service is 30% busy. After a restart, it is 2.5 times
+// slower.
 func TestColdServiceLosesNothing(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, harness.Patient)
 	s.wantLostAtMost(t, 0, s.restartUnderLoad(t, 1500*time.Millisecond, 60, harness.Text(500, "pool exhausted")))
 }
 
-// The usual load takes 60% of the service's memory. When the memory runs out, all running requests are aborted.
+// The usual load takes 60% of the service's memory. When the memory runs out, all running requests
+// are aborted.
 func TestBacklogDoesNotCrashService(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, harness.Patient)

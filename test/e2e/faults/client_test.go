@@ -167,7 +167,8 @@ func TestResponseTimeoutAppliesAfterClientDisconnect(t *testing.T) {
 // one that exceeds max_response_body, and one that is small enough to be recorded.
 func TestClientDisconnectsDuringLargeResponse(t *testing.T) {
 	t.Parallel()
-	sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20} // larger than the socket buffers, but cheap to store
+	// larger than the socket buffers, but cheap to store
+	sizes := map[string]int{"/large": 8 << 20, "/kept": 2 << 20}
 	part := strings.Repeat("0123456789abcdef", 4<<10)
 	up := harness.NewRawUpstream(t, func(c net.Conn, x harness.Execution) bool {
 		size := sizes[strings.Fields(x.Head)[1]]

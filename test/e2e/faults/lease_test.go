@@ -197,7 +197,8 @@ func TestPartitionOutlastsLease(t *testing.T) {
 		g.Open()
 		first := lateHold.Wait(t).WantFresh(t, 201)
 		harness.Eventually(t, "the response is recorded", func() bool { return other.Send(t, hold).Get(harness.ReplayHeader) == "true" })
-		other.Send(t, hold).WantReplayOf(t, first) // the key was not taken over, so the late record is accepted
+		// the key was not taken over, so the late record is accepted
+		other.Send(t, hold).WantReplayOf(t, first)
 		if old := lateRelease.Wait(t).WantFresh(t, 201); bytes.Equal(old.Body, second.Body) {
 			t.Errorf("stale owner's client got the successor's response, want its own")
 		}
@@ -219,7 +220,8 @@ func TestLeaseSurvivesLostRenewalReplies(t *testing.T) {
 		for range 3 {
 			harness.Receive(t, "dropped renewal reply", harness.LoseSwapReply(shim, false))
 			const renewals = `store_duration_seconds_count{op="renew"}`
-			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1) // wait for a successful renewal to avoid dropping two replies in a row
+			// wait for a successful renewal to avoid dropping two replies in a row
+			p.AwaitMetricAtLeast(t, renewals, p.Metric(t, "idemproxy_"+renewals)+1)
 			direct.Send(t, req).WantRejected(t, 409, "in_progress")
 		}
 		g.Open()

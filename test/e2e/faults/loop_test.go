@@ -7,7 +7,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Validation compares addresses as text, so it misses this spelling of the listener, as it would miss a DNS name.
+// Validation compares addresses as text, so it misses this spelling of the listener, as it would
+// miss a DNS name.
 func TestForwardingLoopFails(t *testing.T) {
 	t.Parallel()
 	p := harness.NewProxy(t)

@@ -37,7 +37,8 @@ func startActivated(t *testing.T, up *harness.Upstream) *harness.Proxy {
 	return p.Launch("serve", "--config", p.ConfigFile)
 }
 
-// endless serves an event stream at /events and a WebSocket at /socket, which stay open. Other requests go to next.
+// endless serves an event stream at /events and a WebSocket at /socket, which stay open. Other
+// requests go to next.
 func endless(t *testing.T, next harness.Handler) harness.Handler {
 	return func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		switch r.Target {
@@ -71,7 +72,8 @@ func openStreams(t *testing.T, p *harness.Proxy) (webSocket io.ReadWriteCloser) 
 		t.Cleanup(func() { res.Body.Close() })
 		return res.Body
 	}
-	key := func() http.Header { return http.Header{"Idempotency-Key": {harness.NewKey()}} } // PayDuring tells requests apart by it
+	// PayDuring tells requests apart by it
+	key := func() http.Header { return http.Header{"Idempotency-Key": {harness.NewKey()}} }
 	open(http.DefaultClient, "/events", key())
 	open(harness.H2CClient(t), "/events", key())
 	upgrade := key()
@@ -134,7 +136,8 @@ func TestAcceptedConnectionIsServedDuringShutdown(t *testing.T) {
 	})
 }
 
-// A browser opens connections that it may never use. The proxy logs a warning if they use up its shutdown_grace.
+// A browser opens connections that it may never use. The proxy logs a warning if they use up its
+// shutdown_grace.
 func TestUnusedConnectionDoesNotDelayShutdown(t *testing.T) {
 	t.Parallel()
 	ca := harness.NewCA(t)

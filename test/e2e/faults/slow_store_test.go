@@ -52,7 +52,8 @@ func TestReplaysContinueWhileWritesAreSlow(t *testing.T) {
 		slow.Store(true)
 		next := harness.Request{Key: harness.NewKey()}
 		p.Send(t, next).WantRejected(t, 503, "store_unavailable")
-		// A read that is sent together with the rollback would share its round trip, and time out with it.
+		// A read that is sent together with the rollback would share its round trip, and time out
+		// with it.
 		harness.Eventually(t, "rolling back", func() bool { return held.Load() >= 2 })
 		for range 10 {
 			for first, req := range recorded {

@@ -14,7 +14,8 @@ import (
 
 // This file tests the limits of the wait for a store that has failed.
 
-// startPatient starts a proxy whose requests wait for the store for longer than a test lasts, unless c says otherwise.
+// startPatient starts a proxy whose requests wait for the store for longer than a test lasts,
+// unless c says otherwise.
 func startPatient(t *testing.T, c harness.Config) (*harness.Upstream, *harness.Proxy, *testenv.Shim) {
 	t.Helper()
 	up, s := harness.NewUpstream(t, harness.Created), harness.RedisStore(t)
@@ -75,7 +76,8 @@ func TestRequestsThatDoNotWaitForStore(t *testing.T) {
 	p.AwaitWaitingFor(t, "store", 1)
 	drained := p.SendAsync(harness.Request{Key: harness.NewKey()})
 	p.AwaitWaitingFor(t, "store", 2)
-	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable") // exceeds a quarter of max_concurrent
+	// exceeds a quarter of max_concurrent
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
 
 	abandoned.Close()
 	p.AwaitMetrics(t, map[string]float64{`in_flight{route="payments"}`: 1})
@@ -85,7 +87,8 @@ func TestRequestsThatDoNotWaitForStore(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// If the store is the service's database, health_path fails too. That must not make the keys wait either.
+// If the store is the service's database, health_path fails too. That must not make the keys wait
+// either.
 func TestLongStoreOutageFailsFast(t *testing.T) {
 	t.Parallel()
 	up, p, shim := startPatient(t, harness.Config{OutageTimeout: "2s", Upstream: "health_path: /health", Routes: "  - {name: payments, path: /}"})
@@ -137,8 +140,8 @@ func TestKeysThatWaitedForStoreWaitForService(t *testing.T) {
 	up.WantExecutions(t, 1+keys)
 }
 
-// The first click's record expires while the second click's instance can't reach the store. Not even pass-through
-// may forward a request that has seen its key in progress.
+// The first click's record expires while the second click's instance can't reach the store. Not
+// even pass-through may forward a request that has seen its key in progress.
 func TestWaiterDoesNotOutwaitItsRecord(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -212,8 +215,8 @@ func TestRequestsWaitForStoreBesideSlowRequests(t *testing.T) {
 	up.WantExecutions(t, slow+keys)
 }
 
-// A client times out after five seconds, and its disconnect doesn't reach the proxy. Its retry must wait for the
-// response, although the first request has only just claimed the key.
+// A client times out after five seconds, and its disconnect doesn't reach the proxy. Its retry must
+// wait for the response, although the first request has only just claimed the key.
 func TestRequestAgeIncludesWaitForStore(t *testing.T) {
 	t.Parallel()
 	up, p, shim := startPatient(t, harness.Config{})
@@ -228,7 +231,8 @@ func TestRequestAgeIncludesWaitForStore(t *testing.T) {
 	g.AwaitArrival(t)
 	retry := p.SendAsync(req)
 	harness.Eventually(t, "the retry to wait or fail", func() bool { return len(retry) > 0 || p.Waiting(t, "duplicate") > 0 })
-	time.Sleep(time.Second) // even a simultaneous duplicate waits briefly, in case the first client has just left
+	// even a simultaneous duplicate waits briefly, in case the first client has just left
+	time.Sleep(time.Second)
 	g.Open()
 	retry.Wait(t).WantReplayOf(t, first.Wait(t).WantFresh(t, 201))
 	up.WantExecutions(t, 1)

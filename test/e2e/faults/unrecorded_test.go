@@ -30,7 +30,8 @@ func TestUnrecordedResponsesOutliveLease(t *testing.T) {
 			originals = append(originals, d.Wait(t).WantFresh(t, 201))
 		}
 		p.AwaitMetrics(t, map[string]float64{`unrecorded_responses{route="hold"}`: 10, `unrecorded_responses{route="release"}`: 10})
-		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10) // unrecorded responses count toward limits.max_buffered_bytes
+		// unrecorded responses count toward limits.max_buffered_bytes
+		p.AwaitMetricAtLeast(t, "buffered_bytes", 20*16<<10)
 		p.AwaitLog(t, "store is not acknowledging responses")
 		harness.Eventually(t, "the leases have expired", func() bool { return time.Since(killed) > 2*harness.ShortLease })
 		srv.Restart()

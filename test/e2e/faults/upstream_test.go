@@ -39,7 +39,9 @@ func failOnReusedConn(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, h
 			t.Fatal("no upstream connection was reused in 10 attempts")
 		}
 		up.SetHandler(harness.RawCreated)
-		for range 10 { // the proxy starts reusing connections only after observing that the upstream keeps them open
+		// the proxy starts reusing connections only after observing that the upstream keeps them
+		// open
+		for range 10 {
 			warm, _ := keyedRequest(method, target, header, body)
 			p.Send(t, warm).WantFresh(t, 201)
 		}
@@ -249,7 +251,8 @@ func TestUnsentRequestReleasesKey(t *testing.T) {
 				for _, body := range []string{"", "x"} {
 					req := harness.Request{Key: harness.NewKey(), Body: body}
 					p.Send(t, req).WantRejected(t, 502, "upstream_unreachable")
-					p.Send(t, req).WantRejected(t, 502, "upstream_unreachable") // the key was released, so this is not a 409
+					// the key was released, so this is not a 409
+					p.Send(t, req).WantRejected(t, 502, "upstream_unreachable")
 					up.WantKeyExecutions(t, req.Key, 0)
 					first := healthy.Send(t, req).WantFresh(t, 201)
 					p.Send(t, req).WantReplayOf(t, first)
@@ -315,7 +318,8 @@ func TestIncompleteResponseIsUnknownOutcome(t *testing.T) {
 
 func testIncompleteResponses(t *testing.T, s harness.Store, modes map[string]failureMode, timeout string, status int, code string) {
 	up := harness.NewRawUpstream(t, harness.RawCreated)
-	up.SetHandler(func(c net.Conn, x harness.Execution) bool { // the body selects how the key's first execution fails
+	// the body selects how the key's first execution fails
+	up.SetHandler(func(c net.Conn, x harness.Execution) bool {
 		if len(up.Executions(x.Key)) > 1 {
 			return harness.RawCreated(c, x)
 		}
@@ -353,7 +357,8 @@ func testIncompleteResponses(t *testing.T, s harness.Store, modes map[string]fai
 			want[`unknown_outcomes_total{cause="`+w.cause+`",route="`+req.Target[1:]+`"}`]++
 		}
 		for _, instance := range []*harness.Proxy{other, p, other} {
-			instance.Send(t, hold).WantRejected(t, 409, "outcome_unknown") // the lease lasts an hour, so this unknown outcome isn't due to lease expiration
+			// the lease lasts an hour, so this unknown outcome isn't due to lease expiration
+			instance.Send(t, hold).WantRejected(t, 409, "outcome_unknown")
 		}
 		up.WantKeyExecutions(t, hold.Key, 1)
 
@@ -457,7 +462,8 @@ func TestEarlyResponseIsRecorded(t *testing.T) {
 		received <- struct{}{}
 		_, _ = c.Write([]byte(rejection))
 		_ = c.(*net.TCPConn).CloseWrite()
-		_, _ = io.Copy(io.Discard, c) // closing with unread data would send RST, which can discard the response
+		// closing with unread data would send RST, which can discard the response
+		_, _ = io.Copy(io.Discard, c)
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + l.Addr().String(), Routes: `  - {name: payments, path: /pay, max_request_body: 32MiB}`})
 	req := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("0123456789abcdef", 1<<18)}

@@ -115,7 +115,8 @@ const (
 // take a second on a busy machine.
 const StoreTimeout = 5 * time.Second
 
-// Impatient is the OutageTimeout for tests in which a request must give up when [StoreTimeout] has passed.
+// Impatient is the OutageTimeout for tests in which a request must give up when [StoreTimeout] has
+// passed.
 const Impatient = "2s"
 
 // PaymentsRoute guards /pay with the default settings.

@@ -35,7 +35,8 @@ func StartInContainer(t *testing.T, memory int, s Config) *Container {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Cached pages are charged to the cgroup that reads them first, and the kernel may have evicted the binary's.
+	// Cached pages are charged to the cgroup that reads them first, and the kernel may have evicted
+	// the binary's.
 	if _, err := os.ReadFile(binary); err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +112,8 @@ func newCgroup(t *testing.T, memory int) (*cgroup, error) {
 	if err := g.write(g.limit, strconv.Itoa(memory)); err != nil {
 		return nil, err
 	}
-	// Version 2 includes TCP buffers in the usage. Version 1 counts them separately, once they have a limit.
+	// Version 2 includes TCP buffers in the usage. Version 1 counts them separately, once they have
+	// a limit.
 	separateBuffers := g.write("memory.kmem.tcp.limit_in_bytes", "1T") == nil
 	t.Cleanup(func() {
 		if separateBuffers {

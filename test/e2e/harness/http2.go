@@ -149,7 +149,8 @@ func ResetStream(code http2.ErrCode) FrameHandler {
 // unprocessed.
 func GoAway(offset uint32, code http2.ErrCode) FrameHandler {
 	return func(c *FrameConn, stream uint32, _ Execution) bool {
-		_ = c.WriteGoAway(stream-offset, code, []byte(APIKey)) // send a secret as debug data to verify that the proxy doesn't log it
+		// send a secret as debug data to verify that the proxy doesn't log it
+		_ = c.WriteGoAway(stream-offset, code, []byte(APIKey))
 		return false
 	}
 }

@@ -42,8 +42,9 @@ func MainWithoutSuite(m *testing.M) {
 		// call t.Parallel, since running them concurrently would cause other tests to time out.
 		_ = f.Value.Set("16")
 	}
-	// The go command doesn't know that these tests depend on the binary, so it would report a cached
-	// pass after the program has changed. It caches nothing if a test writes no log of its inputs.
+	// The go command doesn't know that these tests depend on the binary, so it would report a
+	// cached pass after the program has changed. It caches nothing if a test writes no log of its
+	// inputs.
 	if err := flag.Set("test.testlogfile", ""); err != nil {
 		os.Exit(fail(err))
 	}

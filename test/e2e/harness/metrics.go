@@ -101,7 +101,8 @@ func (p *Proxy) Waiting(t *testing.T, reason string) float64 {
 	return p.sumMetrics(t, `idemproxy_waiting{reason="`+reason+`"`)
 }
 
-// Waits returns the number of finished requests, on all routes, that have waited for the given reason.
+// Waits returns the number of finished requests, on all routes, that have waited for the given
+// reason.
 func (p *Proxy) Waits(t *testing.T, reason string) float64 {
 	t.Helper()
 	return p.sumMetrics(t, `idemproxy_waits_total{reason="`+reason+`"`)

@@ -47,7 +47,8 @@ func ServeConns(t *testing.T, l net.Listener, each func(net.Conn)) {
 	}()
 }
 
-// Listen listens on an ephemeral loopback port. For a server that the test stops or restarts, use testenv.Listen.
+// Listen listens on an ephemeral loopback port. For a server that the test stops or restarts, use
+// testenv.Listen.
 func Listen(t *testing.T) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -12,7 +12,8 @@ import (
 // Command returns a command that runs the idemproxy binary under test.
 func Command(args ...string) *exec.Cmd { return testenv.Command(Suite.Binary, args...) }
 
-// Run runs idemproxy and waits for it to exit. After [Timeout], it kills the process and fails the test.
+// Run runs idemproxy and waits for it to exit. After [Timeout], it kills the process and fails the
+// test.
 func Run(t *testing.T, args ...string) (exit int, stdout, stderr string) {
 	t.Helper()
 	var out, errs testenv.Output

@@ -195,7 +195,8 @@ func (p *Proxy) AddSecrets(s ...string) {
 	p.Secrets = append(p.Secrets, s...)
 }
 
-// guaranteeLine matches a route's report, which quotes the configuration. A client may send the same words.
+// guaranteeLine matches a route's report, which quotes the configuration. A client may send the
+// same words.
 var guaranteeLine = regexp.MustCompile(`"msg":"guarantee".*`)
 
 // checkLog verifies that the log of an exited process is valid JSON and contains no crash reports
@@ -307,7 +308,8 @@ func (p *Proxy) AwaitReloads(t *testing.T, result string, times float64) {
 	p.AwaitMetricAtLeast(t, fmt.Sprintf("config_reloads_total{result=%q}", result), times)
 }
 
-// AwaitHealthPath waits until the probe that follows the first success has passed, and the next one may start.
+// AwaitHealthPath waits until the probe that follows the first success has passed, and the next one
+// may start.
 func (p *Proxy) AwaitHealthPath(t *testing.T) {
 	t.Helper()
 	p.AwaitLog(t, "health_path verified")
@@ -323,7 +325,8 @@ func StartFile(t *testing.T, name string, up *Upstream, env ...string) *Proxy {
 	return p.LaunchShipped(up, env)
 }
 
-// LaunchShipped serves p.ConfigFile. It overrides only the addresses, and the timeouts that a test needs.
+// LaunchShipped serves p.ConfigFile. It overrides only the addresses, and the timeouts that a test
+// needs.
 func (p *Proxy) LaunchShipped(up *Upstream, env []string) *Proxy {
 	p.T.Helper()
 	p.Env = append(env, "IDEMPROXY_UPSTREAM_URL="+up.URL, "IDEMPROXY_SERVER_LISTEN="+p.Addr, "IDEMPROXY_ADMIN_LISTEN="+p.AdminAddr,

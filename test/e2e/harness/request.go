@@ -58,7 +58,8 @@ func (r Request) Secrets() []string {
 		_, value, _ := strings.Cut(line, ":")
 		_, credential, _ := strings.Cut(strings.TrimSpace(value), " ")
 		parts = append(parts, strings.TrimSpace(value), credential)
-		parts = append(parts, pairs(value)...) // also treat individual values, such as cookie values, as secrets
+		// also treat individual values, such as cookie values, as secrets
+		parts = append(parts, pairs(value)...)
 	}
 	if _, query, ok := strings.Cut(r.Target, "?"); ok {
 		for _, parameter := range strings.FieldsFunc(query, func(c rune) bool { return c == '&' || c == ';' }) {

@@ -21,7 +21,8 @@ func StartWithShim(t *testing.T, s Store, conf Config, extraSettings ...string) 
 
 var (
 	redisSwap = regexp.MustCompile(`[\w-]{43}\r\n(\$\d+\r\n\S+\.unfinished\r\n)?\$(0|26)\r\n`) // an operation's ID, any index, and the expected version
-	// A PostgreSQL statement that writes, followed by an operation's ID and the length of the next value.
+	// A PostgreSQL statement that writes, followed by an operation's ID and the length of the next
+	// value.
 	postgresSwap = regexp.MustCompile(`(?s)idemproxy_(insert|update|delete).*[^.\w-][\w-]{43}\x00`)
 )
 

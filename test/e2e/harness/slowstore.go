@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// SlowStore is a scenario in which two instances get new keys while their store answers later than store.timeout.
+// SlowStore is a scenario in which two instances get new keys while their store answers later than
+// store.timeout.
 type SlowStore struct {
 	Store    Store                 // its timeout must be one second, which is the default
 	SetDelay func(d time.Duration) // slows the store down by d
@@ -66,7 +67,8 @@ func (s SlowStore) Run(t *testing.T) {
 	}
 }
 
-// retryUntilTold sends r to each instance in turn, once per second, until it gets a success or "X-Should-Retry: false".
+// retryUntilTold sends r to each instance in turn, once per second, until it gets a success or
+// "X-Should-Retry: false".
 func retryUntilTold(t *testing.T, instances []*Proxy, first int, r Request) {
 	deadline := time.Now().Add(2 * Timeout)
 	for i := first; t.Context().Err() == nil && time.Now().Before(deadline); i++ {

@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// Patient is the OutageTimeout for tests in which requests wait for as long as a busy machine needs.
+// Patient is the OutageTimeout for tests in which requests wait for as long as a busy machine
+// needs.
 const Patient = "1m"
 
 // TrafficClients is the number of concurrent clients in [PayDuring].
 const TrafficClients = 16
 
-// PayDuring makes payments through addr before, during, and after disrupt. Its clients never retry. It returns how
-// many payments have failed, and fails the test if up has executed one twice.
+// PayDuring makes payments through addr before, during, and after disrupt. Its clients never retry.
+// It returns how many payments have failed, and fails the test if up has executed one twice.
 func PayDuring(t *testing.T, addr string, up *Upstream, disrupt func()) (failed int) {
 	t.Helper()
 	var clients sync.WaitGroup
@@ -60,7 +61,8 @@ func PayDuring(t *testing.T, addr string, up *Upstream, disrupt func()) (failed 
 	return int(failures.Load())
 }
 
-// RideOut starts a proxy on s, and checks that no payment fails or is duplicated while disrupt runs.
+// RideOut starts a proxy on s, and checks that no payment fails or is duplicated while disrupt
+// runs.
 func RideOut(t *testing.T, s Store, disrupt func(*Proxy)) {
 	t.Helper()
 	up := NewUpstream(t, Created)

@@ -43,7 +43,8 @@ type Upstream struct {
 	onProbe  Handler
 }
 
-// ProbeAgent is the User-Agent of the requests with which the proxy checks whether its upstream is down.
+// ProbeAgent is the User-Agent of the requests with which the proxy checks whether its upstream is
+// down.
 const ProbeAgent = "idemproxy-probe"
 
 // SetProbeHandler sets the handler for the proxy's probes, which get 200 by default. Probes don't
@@ -84,8 +85,9 @@ func NewUpstream(t *testing.T, response Handler) *Upstream {
 	return NewUpstreamOnPort(t, 0, response)
 }
 
-// NewUpstreamOnPort is like [NewUpstream], but listens on the given port. If the test closes the server early,
-// pass a port from [testenv.FreePort]. Otherwise, another test might start listening on the same port.
+// NewUpstreamOnPort is like [NewUpstream], but listens on the given port. If the test closes the
+// server early, pass a port from [testenv.FreePort]. Otherwise, another test might start listening
+// on the same port.
 func NewUpstreamOnPort(t *testing.T, port int, response Handler) *Upstream {
 	t.Helper()
 	l, err := testenv.Listen(LocalAddr(port))
@@ -181,9 +183,9 @@ func Hijack(raw string) Handler {
 // DropConnection returns a handler that closes the connection without responding.
 func DropConnection() Handler { return Hijack("") }
 
-// TruncateResponse returns a handler that closes the connection in the middle of an error response. As with
-// [DropConnection], the client gets 502 upstream_failed and the outcome is unknown, but the proxy makes no retry
-// of its own.
+// TruncateResponse returns a handler that closes the connection in the middle of an error response.
+// As with [DropConnection], the client gets 502 upstream_failed and the outcome is unknown, but the
+// proxy makes no retry of its own.
 func TruncateResponse() Handler {
 	return Hijack("HTTP/1.1 504 Gateway Timeout\r\nContent-Length: 100\r\n\r\n")
 }

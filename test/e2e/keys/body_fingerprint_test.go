@@ -113,7 +113,8 @@ func TestBoundedMemoryOfJSON(t *testing.T) {
 		fmt.Fprintf(&body, `,"%x":1`, uint32(i)*2654435761)
 	}
 	req := harness.Request{Target: "/json", Body: "{" + body.String()[1:] + "}"}
-	// A busy machine may need minutes for all of them, so only the time between two responses is limited.
+	// A busy machine may need minutes for all of them, so only the time between two responses is
+	// limited.
 	const requests = 40
 	results := make(harness.Pending, requests)
 	for range requests {

@@ -13,14 +13,16 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// This file tests that no client gets another's response or uses up its keys, unless the report says so.
+// This file tests that no client gets another's response or uses up its keys, unless the report
+// says so.
 
 const (
 	separated = ", scope_by_route: true"
 	shared    = ", scope_by_route: false"
 )
 
-// A collision is a pair of routes, named one and two, and an operation for each that has the same ID on both.
+// A collision is a pair of routes, named one and two, and an operation for each that has the same
+// ID on both.
 type collision struct {
 	one, two      string // settings
 	first, second harness.Request
@@ -77,7 +79,8 @@ func wantOutput(t *testing.T, args []string, wantExit int, words ...string) stri
 	return stdout
 }
 
-// wantIsolated checks that each request executes once, and that its retry gets only its own response.
+// wantIsolated checks that each request executes once, and that its retry gets only its own
+// response.
 func wantIsolated(t *testing.T, up *harness.Upstream, p *harness.Proxy, a, b harness.Request) {
 	t.Helper()
 	before := len(up.Requests())
@@ -128,7 +131,8 @@ func TestReloadRejectsAmbiguousSharing(t *testing.T) {
 func TestSeparatedRoutesAreIsolated(t *testing.T) {
 	t.Parallel()
 	forEachCollision(t, func(t *testing.T, c collision) {
-		const quota = ", max_live_keys_per_scope: 1" // a shared quota would reject the second operation
+		// a shared quota would reject the second operation
+		const quota = ", max_live_keys_per_scope: 1"
 		up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, c.routes(quota, quota+separated))
 		wantIsolated(t, up, p, c.first, c.second)
 		if _, g := validateStrictly(t, p); len(g[0].Shares)+len(g[1].Shares) > 0 {
@@ -273,7 +277,8 @@ func TestHeadersDisguisedByPunctuation(t *testing.T) {
 			}
 			up.WantExecutions(t, before)
 
-			// The service would answer OPTIONS without checking a signature. That must not suppress the real event.
+			// The service would answer OPTIONS without checking a signature. That must not suppress
+			// the real event.
 			event := harness.Request{Target: "/hook", Body: fmt.Sprintf(`{"id":%q}`, harness.Unique("event"))}
 			forged := event
 			forged.Header = []string{disguise("X-HTTP-Method-Override: OPTIONS")}

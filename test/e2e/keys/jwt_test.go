@@ -298,7 +298,8 @@ func TestJWTKeyFilesAreReloaded(t *testing.T) {
 	})
 	send("/hmac", hmac("second secret of at least thirty-two bytes", 1)).WantReplayOf(t, first)
 	wantUnauthorized(t, send("/hmac", hmac("first secret of at least thirty-two bytes", 1)))
-	harness.WriteFile(t, secret, "short") // if the file is partially written, the last valid secret stays active
+	// if the file is partially written, the last valid secret stays active
+	harness.WriteFile(t, secret, "short")
 	send("/hmac", hmac("second secret of at least thirty-two bytes", 1)).WantReplayOf(t, first)
 	up.WantExecutions(t, 2)
 

@@ -94,7 +94,8 @@ func TestQuotaExcludesExpiredAndReleasedKeys(t *testing.T) {
 			p.Send(t, harness.Request{Target: "/brief", Key: harness.NewKey()}).WantFresh(t, 201)
 		}
 		next := harness.Request{Target: "/brief", Key: harness.NewKey()}
-		if res := p.Send(t, next); res.Status != 201 { // on a slow machine, the TTL may already have elapsed
+		// on a slow machine, the TTL may already have elapsed
+		if res := p.Send(t, next); res.Status != 201 {
 			if wait := wantTooManyKeys(t, res); wait > 5*time.Second*65/64 {
 				t.Errorf("got retry delay %v, want at most about the 5s TTL", wait)
 			}

@@ -71,7 +71,8 @@ func TestRevokedPermissionStopsReplays(t *testing.T) {
 	up.WantExecutions(t, 1)
 	auth.SetHandler(harness.Text(200, "welcome"))
 	p.Send(t, paymentRequest(k)).WantReplayOf(t, first)
-	p.Send(t, paymentRequest(harness.NewKey())).WantFresh(t, 201) // the upstream authorizes new requests itself
+	// the upstream authorizes new requests itself
+	p.Send(t, paymentRequest(harness.NewKey())).WantFresh(t, 201)
 	up.WantExecutions(t, 2)
 	p.AwaitMetrics(t, map[string]float64{
 		`replay_auths_total{result="allowed",route="payments"}`:     2,

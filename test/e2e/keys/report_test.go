@@ -18,8 +18,8 @@ import (
 
 var reportStride = flag.Int("report-stride", 11, "TestReportStatesEveryHarm tests every nth combination of settings")
 
-// combinations returns routes with every nth combination of the settings. n must have no factor in common with the
-// number of choices for any setting, or some choices are never made.
+// combinations returns routes with every nth combination of the settings. n must have no factor in
+// common with the number of choices for any setting, or some choices are never made.
 func combinations(n int, jwksURL string) (routes []string) {
 	const lookup = `on_unknown_outcome: reconcile, reference: {json: /ref}, reconcile: {url: "/items?ref={reference}", match: /ref, status: 201`
 	dimensions := [][]string{
@@ -67,7 +67,8 @@ type payment struct {
 	State      string `json:"state"`
 }
 
-// A bank counts effects, and fails as each request's X-Fault says. It deduplicates only if X-Deduplicate is set.
+// A bank counts effects, and fails as each request's X-Fault says. It deduplicates only if
+// X-Deduplicate is set.
 type bank struct {
 	mu      sync.Mutex
 	effects map[payment]int
@@ -183,7 +184,8 @@ func (t *trial) send(a attempt, fault string) (status int, got payment) {
 		switch {
 		case value == "", name == "token claim sub":
 		case name == "query user":
-			if strings.Contains(t.report.Terms, name) { // otherwise the URL would tell the users apart
+			// otherwise the URL would tell the users apart
+			if strings.Contains(t.report.Terms, name) {
 				req.Target += "?user=" + value
 			}
 		case name == "cookie s":
@@ -192,7 +194,8 @@ func (t *trial) send(a attempt, fault string) (status int, got payment) {
 			req.Header = append(req.Header, name+": "+value)
 		}
 	}
-	res, err := harness.RoundTrip(t.proxy.Addr, req) // Send would search the log for thousands of keys
+	// Send would search the log for thousands of keys
+	res, err := harness.RoundTrip(t.proxy.Addr, req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -216,7 +219,8 @@ func (t *trial) require(harm string, stated bool) {
 	}
 }
 
-// statesChange reports whether a clause says "has another X" for a value that differs between a and b.
+// statesChange reports whether a clause says "has another X" for a value that differs between a and
+// b.
 func statesChange(clauses []string, a, b attempt) bool {
 	for _, name := range a.differences(b) {
 		if states(clauses, "retry has another", name) {
@@ -248,7 +252,8 @@ func (t *trial) retry(fault string, session int) {
 	}
 }
 
-// otherUser sends another user's identical request after the first user's has met the fault. Both lack the named credentials.
+// otherUser sends another user's identical request after the first user's has met the fault. Both
+// lack the named credentials.
 func (t *trial) otherUser(fault string, lacking ...string) {
 	p := t.newPayment()
 	first := t.attempt(p, 1).without(lacking...)
@@ -321,7 +326,8 @@ func (t *trial) declined() {
 	}
 }
 
-// The report of each route must state every way in which these scenarios duplicate, lose, or leak an operation.
+// The report of each route must state every way in which these scenarios duplicate, lose, or leak
+// an operation.
 func TestReportStatesEveryHarm(t *testing.T) {
 	iss := newIssuer(t)
 	routes := validRoutes(t, combinations(*reportStride, iss.URL))
@@ -330,8 +336,8 @@ func TestReportStatesEveryHarm(t *testing.T) {
 		Store: harness.MemoryStore(), UpstreamURL: harness.NewUpstream(t, b.handle).URL, Upstream: "health_path: none", Routes: strings.Join(routes, "\n"),
 	})
 	_, reports := validateStrictly(t, p)
-	// The setup runs alone. With the race detector, loading hundreds of routes takes so much CPU time that it can
-	// exceed harness.Timeout beside the other tests.
+	// The setup runs alone. With the race detector, loading hundreds of routes takes so much CPU
+	// time that it can exceed harness.Timeout beside the other tests.
 	t.Parallel()
 	tokens := map[string]string{"ann1": iss.token(t, "ann"), "ann2": iss.token(t, "ann"), "bob1": iss.token(t, "bob")}
 	harms := map[string]int{}

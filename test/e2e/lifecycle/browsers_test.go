@@ -99,7 +99,8 @@ func TestFrontControllerRouting(t *testing.T) {
 		p.SendAndReplay(t, harness.Request{Target: target, Header: []string{"Cookie: session=1"}}, 201)
 		executions++
 	}
-	large := harness.FormRequest("/index.php?route=photo/add", "photo="+strings.Repeat("x", 300_000)) // exceeds the rule's max_request_body
+	// exceeds the rule's max_request_body
+	large := harness.FormRequest("/index.php?route=photo/add", "photo="+strings.Repeat("x", 300_000))
 	chunked := withHeader(harness.Request{Target: "/index.php", Unframed: true, Body: "5\r\nroute\r\n5\r\n=cart\r\n0\r\n\r\n"}, "Transfer-Encoding: chunked", "Content-Type: application/x-www-form-urlencoded")
 	for _, req := range []harness.Request{
 		{Target: "/index.php"},

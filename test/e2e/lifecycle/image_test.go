@@ -6,7 +6,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// The image's file lists no route, which would override the variable. Its keys are the same as those of a listed route.
+// The image's file lists no route, which would override the variable. Its keys are the same as
+// those of a listed route.
 func TestImageFileAppliesMissingHeaderVariable(t *testing.T) {
 	t.Parallel()
 	const file = "deploy/image/etc/idemproxy/idemproxy.yaml"

@@ -1,5 +1,5 @@
-// Package lifecycle tests the lifecycle of a key: execution, replay, waiting, expiry, redirects, and
-// rejections.
+// Package lifecycle tests the lifecycle of a key: execution, replay, waiting, expiry, redirects,
+// and rejections.
 package lifecycle
 
 import (

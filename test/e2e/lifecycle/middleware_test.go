@@ -7,8 +7,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// The tests in this file run the configurations that docs/guides/replacing-middleware.md recommends to
-// users of a library or plugin. Package smoke tests the files in configs/like.
+// The tests in this file run the configurations that docs/guides/replacing-middleware.md recommends
+// to users of a library or plugin. Package smoke tests the files in configs/like.
 
 // wantReplay sends r and checks that the response is a replay of the first response, marked with
 // replayHeader. Headers listed in ignore are not compared.

@@ -10,13 +10,14 @@ import (
 
 // This file tests "in_flight: reattach", which is the default.
 
-// unrenewedRoute has the default in_flight. Its lease is never due for renewal, so the store's metrics count only
-// the mark of a disconnect as one.
+// unrenewedRoute has the default in_flight. Its lease is never due for renewal, so the store's
+// metrics count only the mark of a disconnect as one.
 const unrenewedRoute = `  - {name: payments, path: /pay, lease: 1h}`
 
 const renewalSeries = `store_duration_seconds_count{op="renew"}`
 
-// sendAndLeave sends req, disconnects once it has arrived at g, and waits until p has marked the claim.
+// sendAndLeave sends req, disconnects once it has arrived at g, and waits until p has marked the
+// claim.
 func sendAndLeave(t *testing.T, p *harness.Proxy, req harness.Request, g *harness.Gate) {
 	t.Helper()
 	conn := p.Open(t, req)
@@ -117,7 +118,8 @@ func TestOnlyTheSameRequestReattaches(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// The rejecting instance must ignore the mark, which only an instance with the default policy writes.
+// The rejecting instance must ignore the mark, which only an instance with the default policy
+// writes.
 func TestRejectDoesNotReattach(t *testing.T) {
 	t.Parallel()
 	g := harness.NewGate(t)
@@ -168,7 +170,8 @@ func TestLateDuplicateReattachesWithoutDisconnect(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// Most client libraries take a 409 as final, so a retry that a limit keeps from waiting must get another status.
+// Most client libraries take a 409 as final, so a retry that a limit keeps from waiting must get
+// another status.
 func TestRetryThatCannotWaitIsRetryable(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -192,7 +195,8 @@ func TestRetryThatCannotWaitIsRetryable(t *testing.T) {
 			res.WantRejected(t, c.status, "in_progress")
 			res.WantRetryHeaders(t, "in_progress")
 			if c.status == 503 {
-				p.Send(t, harness.Request{Key: req.Key, Body: "y"}).WantRejected(t, 409, "in_progress") // would never wait
+				// would never wait
+				p.Send(t, harness.Request{Key: req.Key, Body: "y"}).WantRejected(t, 409, "in_progress")
 			}
 			g.Open()
 			wantFirstExecution(t, p.SendUntilFinal(t, req))

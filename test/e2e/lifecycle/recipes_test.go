@@ -134,7 +134,8 @@ func TestPaymentsConfig(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	db := testenv.StartPostgres(t)
 	db.Exec("CREATE ROLE payments LOGIN PASSWORD 'postgres-password'")
-	db.Exec("GRANT CREATE ON DATABASE postgres TO payments") // the only privilege that the payments guide asks for
+	// the only privilege that the payments guide asks for
+	db.Exec("GRANT CREATE ON DATABASE postgres TO payments")
 	env := []string{"POSTGRES_URL=postgres://" + db.Addr() + "/postgres", "POSTGRES_PASSWORD_FILE=" + secretFile(t, "postgres-password")}
 	p, other := harness.StartFile(t, "configs/payments.yaml", up, env...), harness.StartFile(t, "configs/payments.yaml", up, env...)
 	post := func(target, key, body string, header ...string) harness.Request {
@@ -177,8 +178,8 @@ func TestPaymentsConfig(t *testing.T) {
 	up.WantExecutions(t, 15)
 }
 
-// startIssuer starts an identity provider. It returns the provider's URL and a function that returns
-// an Authorization header with a new token.
+// startIssuer starts an identity provider. It returns the provider's URL and a function that
+// returns an Authorization header with a new token.
 func startIssuer(t *testing.T) (url string, token func(subject string) string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -267,7 +268,8 @@ func ownStoreFile(t *testing.T) []string {
 	return []string{"IDEMPROXY_STORE_FILE_PATH=" + filepath.Join(t.TempDir(), "keys.db")}
 }
 
-// An upgrade replaces the package's file unless it has been edited. The keys of a plain catch-all route must stay valid.
+// An upgrade replaces the package's file unless it has been edited. The keys of a plain catch-all
+// route must stay valid.
 func TestPackagedConfigKeepsKeysAndNamesUnknownOutcomes(t *testing.T) {
 	t.Parallel()
 	up, path := harness.NewUpstream(t, harness.Created), filepath.Join(t.TempDir(), "keys.db")
@@ -391,8 +393,8 @@ func TestGRPCRecipeAcceptsLargestDefaultMessage(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// TestRecipesForRetryingCallers abandons a running request and retries it, as a gateway does after a
-// per-try timeout and an agent does after a tool timeout.
+// TestRecipesForRetryingCallers abandons a running request and retries it, as a gateway does after
+// a per-try timeout and an agent does after a tool timeout.
 func TestRecipesForRetryingCallers(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -457,8 +459,8 @@ func TestDocumentedRules(t *testing.T) {
 	}
 }
 
-// TestKeyRotationRecipe checks that the rotated configuration replays a record that was encrypted with
-// the old key.
+// TestKeyRotationRecipe checks that the rotated configuration replays a record that was encrypted
+// with the old key.
 func TestKeyRotationRecipe(t *testing.T) {
 	t.Parallel()
 	up, dir := harness.NewUpstream(t, harness.Created), t.TempDir()
@@ -472,7 +474,8 @@ func TestKeyRotationRecipe(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// The second route that each starter shows keeps the first one's optional key, identity, and reference.
+// The second route that each starter shows keeps the first one's optional key, identity, and
+// reference.
 func TestStartersSecondRoute(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{"configs/idemproxy.yaml", "deploy/systemd/idemproxy.yaml", "deploy/docker/config/idemproxy.yaml"} {

@@ -53,7 +53,8 @@ func TestRedirectContinuesOperation(t *testing.T) {
 	last := withTarget(req, "/v2/a%20b?y=1&x=~")
 
 	root := p.SendAndReplay(t, req, 307)
-	p.Send(t, last).WantRejected(t, 422, "key_reuse") // the client may not skip a hop of the redirect chain
+	// the client may not skip a hop of the redirect chain
+	p.Send(t, last).WantRejected(t, 422, "key_reuse")
 	p.Send(t, withToken(withTarget(req, "/pay/"), "b")).WantRejected(t, 409, "replay_scope")
 	middle := p.SendAndReplay(t, withTarget(req, "/pay/"), 307)
 	p.SendAndReplay(t, last, 201)
@@ -148,8 +149,8 @@ func TestRootOutlivesItsHop(t *testing.T) {
 	})
 }
 
-// The claim finds the recorded redirect, and then a second read fails. The key is known to exist, so a route
-// that fails open must not forward the request.
+// The claim finds the recorded redirect, and then a second read fails. The key is known to exist,
+// so a route that fails open must not forward the request.
 func TestFailedReadAfterRedirectDoesNotPassThrough(t *testing.T) {
 	t.Parallel()
 	for entry, c := range map[string]struct{ target, token string }{"hop": {"/pay/", "old"}, "challenge": {"/pay", "new"}} {

@@ -223,7 +223,8 @@ func TestRequestBodyTooLarge(t *testing.T) {
 	chunked := harness.Request{Raw: rawHeader("Transfer-Encoding: chunked\r\n") + fmt.Sprintf("%x\r\n%s\r\n%x\r\n%s\r\n0\r\n\r\n", 1000, req.Body[:1000], 24, req.Body[:24])}
 	p.Send(t, chunked).WantReplayOf(t, first) // same bytes, different framing
 	req.Body += "y"
-	p.Send(t, req).WantRejected(t, 413, "request_too_large") // the size is checked before the record is read
+	// the size is checked before the record is read
+	p.Send(t, req).WantRejected(t, 413, "request_too_large")
 	up.WantExecutions(t, 1)
 }
 

@@ -188,9 +188,11 @@ func TestOnlySuccessKeepsTheKey(t *testing.T) {
 			t.Run(recording+"/"+name, func(t *testing.T) {
 				req := harness.Request{Key: harness.NewKey(), Body: "x"}
 				up.SetHandler(harness.RawResponse(response))
-				harness.RoundTrip(p.Addr, req) // fails if the response is truncated after its delivery began
+				// fails if the response is truncated after its delivery began
+				harness.RoundTrip(p.Addr, req)
 				up.SetHandler(harness.RawCreated)
-				p.SendUntilFinal(t, req).WantFresh(t, 201) // the client may see a truncation before the key is released
+				// the client may see a truncation before the key is released
+				p.SendUntilFinal(t, req).WantFresh(t, 201)
 				if res := p.Send(t, req); res.Status != 201 || res.Get(harness.ReplayHeader) != "true" {
 					t.Errorf("want a replay, got\n%s", res)
 				}

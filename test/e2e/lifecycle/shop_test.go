@@ -10,7 +10,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// In the recipes that derive their keys, a customer can pay with another card after a decline, and pays once.
+// In the recipes that derive their keys, a customer can pay with another card after a decline, and
+// pays once.
 func TestRecipesAcceptAnotherCardAfterDecline(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

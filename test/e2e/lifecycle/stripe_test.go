@@ -138,7 +138,8 @@ func TestStripePayment(t *testing.T) {
 	c := newShopper(p.Addr, harness.Timeout, nil)
 	payment, err := c.buy("a book", "")
 	wantPayment(t, payment, err, "pi_1")
-	payment, err = c.buy("a book", "") // stripe-go generates a new key, so this is a second purchase
+	// stripe-go generates a new key, so this is a second purchase
+	payment, err = c.buy("a book", "")
 	wantPayment(t, payment, err, "pi_2")
 	k := harness.NewKey()
 	payment, err = c.buy("a pen", k)

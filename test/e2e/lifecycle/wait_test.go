@@ -243,8 +243,8 @@ func TestWaitersDisconnectOrTimeOut(t *testing.T) {
 	wantWaitResults(t, p, nil)
 }
 
-// startDrainingWaiter sends req to one instance, where it waits at g, and returns a duplicate that waits at another
-// instance, which is shutting down.
+// startDrainingWaiter sends req to one instance, where it waits at g, and returns a duplicate that
+// waits at another instance, which is shutting down.
 func startDrainingWaiter(t *testing.T, cfg harness.Config, req harness.Request, g *harness.Gate) (holder *harness.Proxy, waiter harness.Pending) {
 	t.Helper()
 	holder, leaving := harness.Start(t, cfg), harness.Start(t, cfg)
@@ -267,7 +267,8 @@ func TestWaiterGetsItsResultDuringShutdown(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// The shutdown could cut off an execution that starts so late. The key must stay free for the next retry.
+// The shutdown could cut off an execution that starts so late. The key must stay free for the next
+// retry.
 func TestWaiterStartsNoExecutionDuringShutdown(t *testing.T) {
 	t.Parallel()
 	g, req := harness.NewGate(t), harness.Request{Key: harness.NewKey(), Body: "x"}
@@ -368,7 +369,8 @@ func TestWaitersDoNotStarveOtherRequests(t *testing.T) {
 	for range 4 {
 		all = append(all, p.StartWaiters(t, 1, req)...)
 	}
-	p.Send(t, req).WantRejected(t, 503, "in_progress") // a fifth waiter would exceed a quarter of max_buffered_bytes
+	// a fifth waiter would exceed a quarter of max_buffered_bytes
+	p.Send(t, req).WantRejected(t, 503, "in_progress")
 	for range 3 {
 		p.Send(t, harness.Request{Key: harness.NewKey(), Body: "x"}).WantFresh(t, 201)
 	}

@@ -82,7 +82,8 @@ func TestPauseWaitsForAbandonedExecution(t *testing.T) {
 	if res := p.Call(t, "POST", "/pause?for=1m", ""); res.Status != 200 {
 		t.Fatalf("pause after the execution: got %s, want 200", res)
 	}
-	wantReplay(t, p.SendUntilFinal(t, req), 201) // a pause waits for the upstream's response, but not for its record
+	// a pause waits for the upstream's response, but not for its record
+	wantReplay(t, p.SendUntilFinal(t, req), 201)
 	up.WantExecutions(t, 1)
 }
 
@@ -98,7 +99,8 @@ func TestShutdownWaitsForAbandonedExecution(t *testing.T) {
 			c, req := harness.NewFrameClient(t, p), harness.Request{Key: harness.NewKey(), Body: "x"}
 			c.Abandon(t, 1, req, g)
 			p.Terminate()
-			for err := error(nil); err == nil; { // net/http closes the connection, because it has no streams
+			// net/http closes the connection, because it has no streams
+			for err := error(nil); err == nil; {
 				_, err = c.ReadFrame()
 			}
 			if grace == "1h" {

@@ -18,8 +18,8 @@ func startSmall(t *testing.T) (*harness.Proxy, *harness.Upstream) {
 	}), up
 }
 
-// fill sends requests, each on a new connection, until the proxy rejects one. The upstream holds them
-// until release is closed, and then calls respond. fill returns the number of held requests.
+// fill sends requests, each on a new connection, until the proxy rejects one. The upstream holds
+// them until release is closed, and then calls respond. fill returns the number of held requests.
 func fill(t *testing.T, p *harness.Proxy, up *harness.Upstream, release <-chan struct{}, target string, respond harness.Handler) int {
 	t.Helper()
 	arrived := make(chan struct{}, 1)

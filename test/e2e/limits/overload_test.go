@@ -57,7 +57,8 @@ func TestMaxBufferedBytesRejectsRequests(t *testing.T) {
 	g.Open()
 	running.Wait(t).WantFresh(t, 201)
 	small.Wait(t).WantFresh(t, 201)
-	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0}) // memory is released after the response is sent
+	// memory is released after the response is sent
+	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 	p.Send(t, req).WantFresh(t, 201)
 	up.WantExecutions(t, 3)
 }
@@ -110,7 +111,8 @@ func TestMaxBufferedBytesCountsReplays(t *testing.T) {
 	}, harness.WithLimits(`  - {name: payments, path: /pay, max_response_body: 17MiB}`, "max_buffered_bytes: 2MiB"))
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	p.Send(t, req).WantFresh(t, 200)
-	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0}) // memory is released after the response is sent
+	// memory is released after the response is sent
+	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0})
 	var stalled []*harness.Conn
 	for range 8 {
 		stalled = append(stalled, p.Open(t, req))

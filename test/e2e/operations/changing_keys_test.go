@@ -24,8 +24,8 @@ var changePause = flag.Duration("change-pause", 3*time.Second, "length of the pa
 
 const stripeRoute = `  - {name: payments, path: /v1/payments}`
 
-// TestChangingKeysUnderLoad follows docs/operations/changing-keys.md while stripe-go retries lost responses and
-// timeouts. Run it with -v to see the cost.
+// TestChangingKeysUnderLoad follows docs/operations/changing-keys.md while stripe-go retries lost
+// responses and timeouts. Run it with -v to see the cost.
 func TestChangingKeysUnderLoad(t *testing.T) {
 	parallelOnLinux(t)
 	t.Run("file store to Redis", func(t *testing.T) {
@@ -107,8 +107,8 @@ func startPause(t *testing.T, p *harness.Proxy) {
 	harness.Eventually(t, "the pause", func() bool { return stdout.String() == "paused\n" })
 }
 
-// A paymentLoad makes 100 numbered payments a second. The first attempt loses its response for one payment in
-// ten, and times out for one in twenty.
+// A paymentLoad makes 100 numbered payments a second. The first attempt loses its response for one
+// payment in ten, and times out for one in twenty.
 type paymentLoad struct {
 	mu         sync.Mutex
 	executions map[int]int

@@ -13,8 +13,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// proxyWrapper is the idemproxy that the entry script finds on its PATH. It saves its process ID and
-// becomes the real binary.
+// proxyWrapper is the idemproxy that the entry script finds on its PATH. It saves its process ID
+// and becomes the real binary.
 const proxyWrapper = `#!/bin/sh
 echo $$ >proxy.pid
 exec "$BINARY" "$@"
@@ -46,7 +46,8 @@ func startContainer(t *testing.T, up *harness.Upstream) container {
 		Store: harness.FileStoreAt(filepath.Join(dir, "keys.db")), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Server: "shutdown_grace: 1m",
 	}
 	harness.WriteFile(t, c.ConfigFile, config.YAML(c.Addr, c.AdminAddr))
-	// Another test's fork could inherit a file that this process writes, and make its execution fail with ETXTBSY.
+	// Another test's fork could inherit a file that this process writes, and make its execution
+	// fail with ETXTBSY.
 	install := testenv.Command("sh", "-c", `printf %s "$1" >"$0" && chmod +x "$0"`, filepath.Join(dir, "idemproxy"), proxyWrapper)
 	if out, err := install.CombinedOutput(); err != nil {
 		t.Fatalf("write the wrapper: %v\n%s", err, out)
@@ -66,7 +67,8 @@ func startContainer(t *testing.T, up *harness.Upstream) container {
 	return c
 }
 
-// wantExit waits for the script to exit. It checks the exit code and the output, and that neither child is left.
+// wantExit waits for the script to exit. It checks the exit code and the output, and that neither
+// child is left.
 func (c container) wantExit(t *testing.T, code int, output string) {
 	t.Helper()
 	harness.Receive(t, "the script to exit", c.Exited)
@@ -80,7 +82,8 @@ func (c container) wantExit(t *testing.T, code int, output string) {
 	}
 }
 
-// A request that is running at the signal completes and is recorded, even if the signal is repeated.
+// A request that is running at the signal completes and is recorded, even if the signal is
+// repeated.
 func TestEntrypointStopsTheProxyFirst(t *testing.T) {
 	t.Parallel()
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {

@@ -38,8 +38,8 @@ func wantPause(t *testing.T, p *harness.ControlledProxy, limit string, status in
 	}
 }
 
-// beginUpload starts a POST request, and returns the writer of its body and its eventual status, which
-// is 0 after an error. The size may be -1.
+// beginUpload starts a POST request, and returns the writer of its body and its eventual status,
+// which is 0 after an error. The size may be -1.
 func beginUpload(t *testing.T, c *http.Client, url string, size int64) (*io.PipeWriter, <-chan int) {
 	body, w := io.Pipe()
 	t.Cleanup(func() { w.CloseWithError(errors.New("the test has ended")) })
@@ -100,8 +100,8 @@ func TestPauseDespiteIdleSubscriber(t *testing.T) {
 	subscriber.Wait(t).WantFresh(t, 200)
 }
 
-// A forwarded upload makes a pause fail cleanly for as long as it stalls. Once it continues, a pause waits
-// for it to finish.
+// A forwarded upload makes a pause fail cleanly for as long as it stalls. Once it continues, a
+// pause waits for it to finish.
 func TestPauseWaitsForForwardedUploads(t *testing.T) {
 	t.Parallel()
 	up, p := startStallProxy(t, harness.Created)
@@ -137,8 +137,8 @@ func TestPauseWaitsForForwardedUploads(t *testing.T) {
 	}
 }
 
-// Clients that don't read their recorded responses cannot make a pause fail, because their executions run to
-// the end without them.
+// Clients that don't read their recorded responses cannot make a pause fail, because their
+// executions run to the end without them.
 func TestPauseDespiteUnreadResponses(t *testing.T) {
 	t.Parallel()
 	var completed atomic.Int64

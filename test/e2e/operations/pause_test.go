@@ -24,7 +24,8 @@ import (
 // upstreamMain runs an upstream in a separate process. The upstream responds with 503 while
 // starting up. Once started, it prints the body of each POST request to standard output.
 func upstreamMain(addr string) {
-	time.AfterFunc(2*harness.Timeout, func() { os.Exit(1) }) // in case the test dies without killing this process
+	// in case the test dies without killing this process
+	time.AfterFunc(2*harness.Timeout, func() { os.Exit(1) })
 	started := time.Now()
 	panic(http.ListenAndServe(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if time.Since(started) < 300*time.Millisecond {

@@ -164,7 +164,8 @@ func TestDrainSparesSlowHTTP2Client(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Each client asks for more than the socket buffers hold, reads nothing, and cancels its requests.
+	// Each client asks for more than the socket buffers hold, reads nothing, and cancels its
+	// requests.
 	clients := make([]*harness.FrameClient, 8)
 	for i := range clients {
 		clients[i] = harness.NewFrameClient(t, p)

@@ -152,7 +152,8 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	harness.WriteFile(t, p.ConfigFile, "upstream: {url: "+up.URL)
 	check(p.ConfigFile+":1:", "invalid YAML")
 
-	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n") // the proxy treats a file without routes as possibly truncated
+	// the proxy treats a file without routes as possibly truncated
+	harness.WriteFile(t, p.ConfigFile, "upstream: {url: \""+up.URL+"\"}\n")
 	check("the new configuration lists no routes")
 
 	harness.WriteFile(t, p.ConfigFile, "")
@@ -174,7 +175,8 @@ func TestInvalidReloadIsRejected(t *testing.T) {
 	p.Send(t, harness.Request{}).WantFresh(t, 201)
 }
 
-// IdemproxyManyUnknownOutcomes relies on this gauge to skip the routes whose retries recover by themselves.
+// IdemproxyManyUnknownOutcomes relies on this gauge to skip the routes whose retries recover by
+// themselves.
 func TestUnknownOutcomePolicyIsExported(t *testing.T) {
 	t.Parallel()
 	const routes = `  - {name: hook, path: /hook, preset: webhook, key_from: [{json: /id}]}
@@ -352,7 +354,8 @@ func TestRemovedControlTokenIsRevoked(t *testing.T) {
 		harness.Eventually(t, "status "+strconv.Itoa(status), func() bool { return c.Call(t, "GET", "/api/status", "").Status == status })
 	}
 	expect(401, os.Rename(file, file+".old"))
-	expect(200, os.Rename(file+".old", file)) // restore the file with its original modification time
+	// restore the file with its original modification time
+	expect(200, os.Rename(file+".old", file))
 	expect(401, os.Truncate(file, 0))
 	c.AwaitLog(t, `"level":"error"`, "file reload failed", file)
 	c.AwaitMetrics(t, map[string]float64{"file_reload_failures_total": 2})

@@ -16,7 +16,8 @@ import (
 // Type=notify-reload. The tests in test/deploy/systemd run the unit under systemd itself.
 func TestSystemdNotifications(t *testing.T) {
 	t.Parallel()
-	name := "@idemproxy-" + harness.NewKey() // some systemd versions use an abstract socket like this one
+	// some systemd versions use an abstract socket like this one
+	name := "@idemproxy-" + harness.NewKey()
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
@@ -61,8 +62,8 @@ func TestFullSystemdSocketDoesNotBlock(t *testing.T) {
 	}
 }
 
-// fillQueue sends datagrams to a Unix socket until the kernel reports that its queue is full. Each comes
-// from a new socket, so that EAGAIN can't mean a full send buffer instead.
+// fillQueue sends datagrams to a Unix socket until the kernel reports that its queue is full. Each
+// comes from a new socket, so that EAGAIN can't mean a full send buffer instead.
 func fillQueue(t *testing.T, name string) {
 	t.Helper()
 	for {

@@ -197,7 +197,8 @@ func TestTracingDisabled(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.Start(t, harness.Config{
 		Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
-		Env: []string{"OTEL_EXPORTER_OTLP_ENDPOINT=" + c.endpoint}, // this variable alone does not enable tracing
+		// this variable alone does not enable tracing
+		Env: []string{"OTEL_EXPORTER_OTLP_ENDPOINT=" + c.endpoint},
 	})
 	for _, headers := range [][]string{
 		nil,

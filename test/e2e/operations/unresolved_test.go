@@ -10,7 +10,8 @@ import (
 const scanTimestamp = "unresolved_scan_timestamp_seconds"
 
 // awaitUnresolved waits until p reports the given number of unresolved keys for a route, with an
-// age that is 0 only if there are none. Unlike AwaitMetrics, it does not take a missing series for 0.
+// age that is 0 only if there are none. Unlike AwaitMetrics, it does not take a missing series
+// for 0.
 func awaitUnresolved(t *testing.T, p *harness.Proxy, route string, want float64) {
 	t.Helper()
 	label := `{route="` + route + `"}`

@@ -137,8 +137,8 @@ func TestReplayedServerErrorRaisesWarning(t *testing.T) {
 	})
 }
 
-// startClosingUpstream returns the address of an upstream that closes a connection instead of responding to the
-// first payment, and to any payment on a reused connection.
+// startClosingUpstream returns the address of an upstream that closes a connection instead of
+// responding to the first payment, and to any payment on a reused connection.
 func startClosingUpstream(t *testing.T) string {
 	t.Helper()
 	type connKey struct{}

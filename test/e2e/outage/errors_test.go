@@ -73,7 +73,8 @@ func TestProbesLeaveHealthyBackendToRequests(t *testing.T) {
 		if s.Send(t, s.newPayment(roundRobin)).Status != 200 {
 			failed++
 		}
-		time.Sleep(220 * time.Millisecond) // faster requests would be protected by the limit of five probes a second
+		// faster requests would be protected by the limit of five probes a second
+		time.Sleep(220 * time.Millisecond)
 	}
 	t.Logf("%d of 24 requests failed, with %d probes", failed, len(s.Probes()))
 	if failed > 18 || len(s.Probes()) == 0 {

@@ -1,4 +1,5 @@
-// Package outage tests what an outage of the upstream costs: the probe, waiting new keys, and the proxy's own retry.
+// Package outage tests what an outage of the upstream costs: the probe, waiting new keys, and the
+// proxy's own retry.
 package outage
 
 import (
@@ -34,7 +35,8 @@ func with(route, settings string) string {
 	return strings.Replace(route, "{name:", "{"+settings+", name:", 1)
 }
 
-// A service is a payments API behind a gateway. It deduplicates by operation ID, and finds payments by reference.
+// A service is a payments API behind a gateway. It deduplicates by operation ID, and finds payments
+// by reference.
 type service struct {
 	*harness.Upstream
 	*harness.ControlledProxy
@@ -51,7 +53,8 @@ var (
 	serverError = harness.Text(500, "the database is down")
 )
 
-// start starts a service and a proxy that has seen one payment succeed, and has verified any health_path.
+// start starts a service and a proxy that has seen one payment succeed, and has verified any
+// health_path.
 func start(t *testing.T, c harness.Config) *service {
 	t.Helper()
 	s := startUnused(t, c)
@@ -169,7 +172,8 @@ func wantFirstError(t *testing.T, res *harness.Response) {
 	}
 }
 
-// wantNoProbe checks that no probe has been sent. It first sends a new key, which would wait for a running probe.
+// wantNoProbe checks that no probe has been sent. It first sends a new key, which would wait for a
+// running probe.
 func (s *service) wantNoProbe(t *testing.T, target string) {
 	t.Helper()
 	req := s.newPayment()

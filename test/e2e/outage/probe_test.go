@@ -190,7 +190,8 @@ func TestAtMostTwoProbesHang(t *testing.T) {
 	}
 }
 
-// A TCP load balancer keeps each connection on one backend, which may be the only one that is draining.
+// A TCP load balancer keeps each connection on one backend, which may be the only one that is
+// draining.
 func TestEachProbeUsesNewConnection(t *testing.T) {
 	t.Parallel()
 	for _, scheme := range []string{"http", "h2c"} {

@@ -14,7 +14,8 @@ type queueShare struct {
 	padding  int // bytes added to each body
 }
 
-// One client's retries fill the duplicates' half of the wait queue. The other half remains for new keys.
+// One client's retries fill the duplicates' half of the wait queue. The other half remains for new
+// keys.
 func TestDuplicatesLeaveHalfOfQueueToNewKeys(t *testing.T) {
 	t.Parallel()
 	for limit, share := range map[string]queueShare{

@@ -52,7 +52,8 @@ func TestOnlyCrashesAreRetried(t *testing.T) {
 	s.wantAttempts(t, truncated, 1)
 }
 
-// Whatever goes wrong with the retry, the client must not conclude that the payment was not executed.
+// Whatever goes wrong with the retry, the client must not conclude that the payment was not
+// executed.
 func TestFailedRetryYieldsFirstError(t *testing.T) {
 	t.Parallel()
 	s := start(t, harness.Config{Routes: resendRoute, OutageTimeout: patient, Upstream: healthPath})

@@ -166,7 +166,8 @@ func TestFloodOfFailuresStopsNoHealthyOperation(t *testing.T) {
 	}
 }
 
-// The redelivery of a webhook that waited for its original must not be fed to the outage that freed the key.
+// The redelivery of a webhook that waited for its original must not be fed to the outage that freed
+// the key.
 func TestWaitingDuplicateWaitsForTheUpstream(t *testing.T) {
 	t.Parallel()
 	s := start(t, harness.Config{Routes: with(holdRoute, "in_flight: wait, in_flight_wait: 60s, release_statuses: [429]"), OutageTimeout: patient, Upstream: healthPath})
@@ -199,7 +200,8 @@ func TestGRPCUnavailableIsNotTheResult(t *testing.T) {
 	s.Send(t, req).WantRejected(t, 409, "outcome_unknown")
 }
 
-// A gateway accepts connections while its service restarts, so only a probe shows when a pause may end.
+// A gateway accepts connections while its service restarts, so only a probe shows when a pause may
+// end.
 func TestPauseOutlastsRestartBehindGateway(t *testing.T) {
 	t.Parallel()
 	for _, settings := range []string{"", "health_path: /health"} {

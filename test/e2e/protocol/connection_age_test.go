@@ -57,7 +57,8 @@ func awaitReplacement(t *testing.T, p *harness.Proxy, target string) (old string
 		// Send a burst, because a connection can expire within ten pauses between polls.
 		for range 20 {
 			res := p.Send(t, harness.Request{Target: target, Key: harness.NewKey()}).WantFresh(t, 201)
-			if old == "" && len(res.Get("Nth")) > 1 { // the tenth request on this connection, so the pool is reusing it
+			// the tenth request on this connection, so the pool is reusing it
+			if old == "" && len(res.Get("Nth")) > 1 {
 				old = res.Get("Conn")
 			}
 			if old != "" && res.Get("Conn") != old {

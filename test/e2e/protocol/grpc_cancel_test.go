@@ -12,7 +12,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// Canceled calls don't use up the handlers of a gRPC client's one connection, and are recorded with their trailers.
+// Canceled calls don't use up the handlers of a gRPC client's one connection, and are recorded with
+// their trailers.
 func TestGRPCCanceledCallsAreRecorded(t *testing.T) {
 	t.Parallel()
 	g, l, protocols := harness.NewGate(t), harness.Listen(t), new(http.Protocols)

@@ -9,7 +9,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A gRPC error has HTTP status 200, and a service may send the operation ID as a header or a trailer.
+// A gRPC error has HTTP status 200, and a service may send the operation ID as a header or a
+// trailer.
 func TestGRPCResend(t *testing.T) {
 	t.Parallel()
 	respond := func(status string, withID, trailersOnly bool) harness.Handler {

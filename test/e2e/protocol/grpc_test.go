@@ -26,8 +26,9 @@ import (
 // A shopServer is a gRPC service. Pay is unary, and Count responds to each message of a
 // bidirectional stream.
 type shopServer struct {
-	paid, counted    atomic.Int32
-	started, release chan struct{} // a call with the argument "slow" signals on started, then blocks on release
+	paid, counted atomic.Int32
+	// a call with the argument "slow" signals on started, then blocks on release
+	started, release chan struct{}
 }
 
 //nolint:revive // grpc.MethodHandler dictates the parameter order
@@ -120,7 +121,8 @@ func TestGRPCUnaryCallIsReplayed(t *testing.T) {
 			if got := status.Convert(err); item != "tea" && (got.Code() != codes.FailedPrecondition || got.Message() != "the account is empty: 100% ✗") {
 				t.Errorf("response %d: got %v, want the upstream's FailedPrecondition status", i, err)
 			}
-			both := metadata.Join(header, trailer) // a trailers-only response carries its trailers in the header frame
+			// a trailers-only response carries its trailers in the header frame
+			both := metadata.Join(header, trailer)
 			if len(both.Get("x-head")) != 1 || both.Get("x-tail")[0] != strconv.Itoa(n+1) || both.Get("x-blob-bin")[0] != harness.AllBytes() || len(both.Get("x-idempotent-replay")) != mark {
 				t.Errorf("%s, response %d: unexpected metadata: header %v, trailer %v", item, i, header, trailer)
 			}

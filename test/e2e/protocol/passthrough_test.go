@@ -172,8 +172,8 @@ func TestUnguardedRequestsMayBeSlow(t *testing.T) {
 	up.WantExecutions(t, clients+1)
 }
 
-// The proxy reads max_request_body of a form to look for route parameters. If the request turns out to
-// be unguarded, the body timeout doesn't apply to the rest of the form.
+// The proxy reads max_request_body of a form to look for route parameters. If the request turns out
+// to be unguarded, the body timeout doesn't apply to the rest of the form.
 func TestUnguardedFormsMayBeSlow(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)

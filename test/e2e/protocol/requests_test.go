@@ -27,7 +27,8 @@ func TestHTTP2StreamResetDoesNotCancelRequest(t *testing.T) {
 	}
 	p.Terminate()
 	p.AwaitListenerClosed(t)
-	other.Send(t, harness.Request{Key: req.Key, Body: "y"}).WantRejected(t, 409, "in_progress") // only a retry would wait
+	// only a retry would wait
+	other.Send(t, harness.Request{Key: req.Key, Body: "y"}).WantRejected(t, 409, "in_progress")
 	g.Open()
 	p.AwaitExit()
 	if again := other.Send(t, req); again.Status != 201 || again.Get(harness.ReplayHeader) != "true" {

@@ -86,7 +86,8 @@ func TestNoLookupResultForwardsRequestTwice(t *testing.T) {
 		"several matches":    harness.Text(200, `{"data":[`+item+`,`+item+`]}`),
 	}
 	s, p := start(t, harness.MemoryStore(), route(lookupByQuery+", "+donePaid, "on_store_failure: pass-through"))
-	p.Send(t, s.newPayment().Request).WantFresh(t, 201) // not even a lookup that is known to work proves absence
+	// not even a lookup that is known to work proves absence
+	p.Send(t, s.newPayment().Request).WantFresh(t, 201)
 	p.AwaitMetrics(t, map[string]float64{checks("payments", "found"): 1})
 	conclusive := []string{"404", "empty array", "cached", "empty object", "other items only", "declined"}
 	wantRejection := func(t *testing.T, answer string, res *harness.Response) {

@@ -106,7 +106,8 @@ func awaitUnknown(t *testing.T, p *harness.ControlledProxy) harness.KeyInfo {
 	return keys[0]
 }
 
-// A retry that has already seen the unknown outcome is a known duplicate, and must not pass through.
+// A retry that has already seen the unknown outcome is a known duplicate, and must not pass
+// through.
 func TestStoreFailsDuringLookup(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, store harness.Store) {
 		shim := testenv.StartShim(t, store.Addr)
@@ -119,8 +120,8 @@ func TestStoreFailsDuringLookup(t *testing.T) {
 	})
 }
 
-// The holder freezes while its TLS or HTTP/2 handshake hangs. By the time it has a connection, a retry has
-// been executed.
+// The holder freezes while its TLS or HTTP/2 handshake hangs. By the time it has a connection, a
+// retry has been executed.
 func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 	t.Parallel()
 	for _, scheme := range []string{"https", "h2c"} {
@@ -148,7 +149,8 @@ func TestHolderChecksLeaseBeforeFirstByte(t *testing.T) {
 			shim.Pause()
 			pay := s.newPayment()
 			pending := holder.SendAsync(pay.Request)
-			// A renewal shows that the holder has received the reply to its claim, and is connecting.
+			// A renewal shows that the holder has received the reply to its claim, and is
+			// connecting.
 			holder.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="renew"}`, 1)
 			resume := holder.Suspend()
 			harness.DecodeControl[harness.Object](t, other.ResolveNotExecuted(t, awaitUnknown(t, other), ""), 200, "")

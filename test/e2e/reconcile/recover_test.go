@@ -72,7 +72,8 @@ func TestRetryAfterGrowsWithAge(t *testing.T) {
 	}
 }
 
-// Without X-Shop, the service would answer for its default shop, which has a payment with the same reference.
+// Without X-Shop, the service would answer for its default shop, which has a payment with the same
+// reference.
 func TestLookupKeepsHeadersThatArePartOfKey(t *testing.T) {
 	t.Parallel()
 	s, p := start(t, harness.MemoryStore(), route(lookupByQuery, "missing_header: derive, key_from: [{all: [{header: X-Shop}, {json: /ref}]}]"))
@@ -162,7 +163,8 @@ func TestOverriddenMethodIsNotReconciled(t *testing.T) {
 	ordinary.wantRecovered(t, ordinary.loseResponse(t, p).retry(t, p))
 }
 
-// Rails charges inv-1 for /charge/inv-1.json, so an item for inv-1.json belongs to another operation.
+// Rails charges inv-1 for /charge/inv-1.json, so an item for inv-1.json belongs to another
+// operation.
 func TestInexactWildcardIsNotReconciled(t *testing.T) {
 	t.Parallel()
 	s, p := start(t, harness.MemoryStore(), `

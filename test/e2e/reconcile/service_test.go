@@ -20,14 +20,16 @@ const (
 	reconciled    = "X-Idempotent-Reconciled"
 )
 
-// route returns the route "payments" with the given reconcile settings and any other route settings.
+// route returns the route "payments" with the given reconcile settings and any other route
+// settings.
 func route(reconcile string, more ...string) string {
 	return "  - {" + strings.Join(append(more, "name: payments, path: /pay, methods: [POST], reference: {json: /ref}",
 		"on_unknown_outcome: reconcile, reconcile: {"+reconcile+"}"), ", ") + "}\n"
 }
 
-// A service is an upstream that creates payments and looks them up. It attributes requests to payments
-// by the X-Payment header, so its counts are right even if the proxy gets the reference wrong.
+// A service is an upstream that creates payments and looks them up. It attributes requests to
+// payments by the X-Payment header, so its counts are right even if the proxy gets the reference
+// wrong.
 type service struct {
 	*harness.Upstream
 	payments sync.Map // *payment by X-Payment
@@ -108,7 +110,8 @@ func (pay *payment) execute(respond harness.Handler) harness.Handler {
 	}
 }
 
-// list answers a lookup truthfully. Like many APIs, it returns an empty list if the filter is wrong.
+// list answers a lookup truthfully. Like many APIs, it returns an empty list if the filter is
+// wrong.
 func (pay *payment) list(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	var items []string
 	if u, err := url.Parse(r.Target); err == nil && u.Query().Get("ref") == pay.ref {
@@ -159,13 +162,15 @@ func (pay *payment) wantLookups(t *testing.T, want int) {
 	}
 }
 
-// loseResponse sends the payment, which is executed but gets no complete response. The retry is left to the client.
+// loseResponse sends the payment, which is executed but gets no complete response. The retry is
+// left to the client.
 func (pay *payment) loseResponse(t *testing.T, p *harness.ControlledProxy) *payment {
 	t.Helper()
 	return pay.lose(t, p, pay.execute(harness.TruncateResponse()))
 }
 
-// loseRequest sends the payment, which reaches the service but is not executed and gets no complete response.
+// loseRequest sends the payment, which reaches the service but is not executed and gets no complete
+// response.
 func (pay *payment) loseRequest(t *testing.T, p *harness.ControlledProxy) *payment {
 	t.Helper()
 	return pay.lose(t, p, harness.TruncateResponse())
@@ -206,8 +211,8 @@ func (pay *payment) retryPastConflict(t *testing.T, p *harness.ControlledProxy) 
 	return res
 }
 
-// retrySlowly starts a retry and returns once its lookup has reached the service. The returned function
-// lets answer respond to the lookup, and returns the response to the retry.
+// retrySlowly starts a retry and returns once its lookup has reached the service. The returned
+// function lets answer respond to the lookup, and returns the response to the retry.
 func (pay *payment) retrySlowly(t *testing.T, p *harness.ControlledProxy, answer harness.Handler) (finish func() *harness.Response) {
 	t.Helper()
 	gate := harness.NewGate(t)
@@ -241,7 +246,8 @@ func wantHeld(t *testing.T, res *harness.Response, retryable bool) {
 	}
 }
 
-// wantUnanswered checks that res reports an unknown outcome for which no lookup got a usable answer.
+// wantUnanswered checks that res reports an unknown outcome for which no lookup got a usable
+// answer.
 func wantUnanswered(t *testing.T, res *harness.Response) {
 	t.Helper()
 	res.WantRejected(t, 503, "outcome_unknown")

@@ -23,8 +23,8 @@ func TestRouteHoldsWithoutEvidence(t *testing.T) {
 	s.want(t, unknown, 1, 1)
 }
 
-// An instance that starts after the store has lost its data does not know that the service deduplicates,
-// so it holds unknown outcomes instead of resending them.
+// An instance that starts after the store has lost its data does not know that the service
+// deduplicates, so it holds unknown outcomes instead of resending them.
 func TestNewInstanceHoldsUntilLostEvidenceIsRestored(t *testing.T) {
 	t.Parallel()
 	redis := testenv.StartRedis(t)
@@ -36,7 +36,8 @@ func TestNewInstanceHoldsUntilLostEvidenceIsRestored(t *testing.T) {
 	unknown, failed := s.dropResponse(t, fresh, newPayment()), newPayment()
 	first := s.sendWith(t, fresh, failed, harness.Text(404, "may have acted")).WantFresh(t, 404)
 
-	// The running instance writes the evidence back to the store. Keys that were claimed before then stay held.
+	// The running instance writes the evidence back to the store. Keys that were claimed before
+	// then stay held.
 	running.SendUntilFinal(t, newPayment()).WantFresh(t, 201)
 	running.Send(t, s.loseResponse(t, running, newPayment())).WantFresh(t, 201)
 	later := s.loseResponse(t, fresh, newPayment())

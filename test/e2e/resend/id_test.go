@@ -51,7 +51,8 @@ func TestOperationIDIsScopedAndStable(t *testing.T) {
 	}
 }
 
-// A forged ID could make the service return another client's result, or swallow that client's payment.
+// A forged ID could make the service return another client's result, or swallow that client's
+// payment.
 func TestClientCannotSetOperationID(t *testing.T) {
 	t.Parallel()
 	const forged = "forged-operation-id"
@@ -105,7 +106,8 @@ func TestPassThroughHasOperationID(t *testing.T) {
 	s.want(t, req, 2, 1)
 }
 
-// The inner proxy removes the outer one's ID in both directions, so the outer one never has evidence.
+// The inner proxy removes the outer one's ID in both directions, so the outer one never has
+// evidence.
 func TestOnlyInnermostProxyResends(t *testing.T) {
 	t.Parallel()
 	s, inner := start(t, harness.MemoryStore(), route())

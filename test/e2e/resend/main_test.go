@@ -103,13 +103,15 @@ func (s *service) sendWith(t *testing.T, p *harness.Proxy, req harness.Request, 
 	return p.Send(t, req)
 }
 
-// loseResponse sends req, which the service commits without a complete response. The retry is left to the client.
+// loseResponse sends req, which the service commits without a complete response. The retry is left
+// to the client.
 func (s *service) loseResponse(t *testing.T, p *harness.Proxy, req harness.Request) harness.Request {
 	t.Helper()
 	return s.commitAndFail(t, p, req, harness.TruncateResponse())
 }
 
-// dropResponse is like loseResponse, but the proxy would retry a first attempt itself if it had evidence.
+// dropResponse is like loseResponse, but the proxy would retry a first attempt itself if it had
+// evidence.
 func (s *service) dropResponse(t *testing.T, p *harness.Proxy, req harness.Request) harness.Request {
 	t.Helper()
 	return s.commitAndFail(t, p, req, harness.DropConnection())
@@ -145,8 +147,8 @@ func wantUnknown(t *testing.T, res *harness.Response, retry bool) {
 	}
 }
 
-// wantAnotherRequestUnknown checks that res reports the unknown outcome of a request with another fingerprint,
-// which can still be resent.
+// wantAnotherRequestUnknown checks that res reports the unknown outcome of a request with another
+// fingerprint, which can still be resent.
 func wantAnotherRequestUnknown(t *testing.T, res *harness.Response) {
 	t.Helper()
 	wantUnknownWithStatus(t, res, 409, true)

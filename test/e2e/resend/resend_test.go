@@ -33,7 +33,8 @@ func TestUnknownOutcomesAreResent(t *testing.T) {
 	})
 }
 
-// The instance that resends has never seen the service itself. The original commits after the resend.
+// The instance that resends has never seen the service itself. The original commits after the
+// resend.
 func TestCrashedClaimIsResent(t *testing.T) {
 	t.Parallel()
 	s, p := start(t, harness.RedisStore(t), route(fmt.Sprintf("lease: %v", harness.ShortLease)))
@@ -207,7 +208,8 @@ func TestRedirectHopIsResent(t *testing.T) {
 	s.want(t, req, 3, 1)
 }
 
-// A client can receive a redirect that the store never records. It must not give up at the next hop.
+// A client can receive a redirect that the store never records. It must not give up at the next
+// hop.
 func TestHopOfUnrecordedRedirectIsRetryable(t *testing.T) {
 	t.Parallel()
 	s, p := start(t, harness.MemoryStore(), route())
@@ -250,7 +252,8 @@ func TestEffectSurvivesLossOfStore(t *testing.T) {
 	}
 	s.want(t, completed, 2, 1)
 
-	// The first instance restores the evidence, so that an instance that has never had it can resend.
+	// The first instance restores the evidence, so that an instance that has never had it can
+	// resend.
 	s.loseResponse(t, p, unknown)
 	p.Send(t, unknown).WantFresh(t, 201)
 	next := s.loseResponse(t, p, newPayment())

@@ -43,7 +43,8 @@ func TestRetryIsRejectedWhileInProgress(t *testing.T) {
 		p.Send(t, req).WantRejected(t, 409, "in_progress")
 		other := req
 		other.Body, other.Header = `{"amount":999}`, []string{"Authorization: Bearer somebody-else-entirely"}
-		p.Send(t, other).WantRejected(t, 409, "in_progress") // in_progress takes precedence over body and credential mismatches
+		// in_progress takes precedence over body and credential mismatches
+		p.Send(t, other).WantRejected(t, 409, "in_progress")
 
 		g.Open()
 		first := running.Wait(t).WantFresh(t, 201)
@@ -136,7 +137,8 @@ func TestResponseTooLargeToRecord(t *testing.T) {
 	}
 	p.Send(t, req).WantRejected(t, 409, "response_not_stored")
 	req.Body = "large, and another"
-	p.Send(t, req).WantRejected(t, 422, "key_reuse") // key_reuse takes precedence over response_not_stored
+	// key_reuse takes precedence over response_not_stored
+	p.Send(t, req).WantRejected(t, 422, "key_reuse")
 	up.WantExecutions(t, 3)
 }
 

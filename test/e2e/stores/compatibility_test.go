@@ -18,9 +18,9 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// CHANGELOG.md promises that each version can read the data of the previous minor version. If a version
-// couldn't, a retry after an upgrade would be executed again. The testdata/released directory holds
-// a gzipped snapshot of each store as written by that version.
+// CHANGELOG.md promises that each version can read the data of the previous minor version. If a
+// version couldn't, a retry after an upgrade would be executed again. The testdata/released
+// directory holds a gzipped snapshot of each store as written by that version.
 
 var newVersion = flag.String("release", "", "save store snapshots for this version in testdata/released")
 
@@ -47,7 +47,8 @@ func redisSnapshot(t *testing.T) snapshot {
 	t.Helper()
 	server, values := testenv.StartRedis(t), map[string][]byte{}
 	client := server.Client()
-	const index = ".unfinished" // ends the only key that holds a set, which is saved with one member per line
+	// ends the only key that holds a set, which is saved with one member per line
+	const index = ".unfinished"
 	return snapshot{
 		harness.Store{YAML: fmt.Sprintf(`type: redis, timeout: 30s, redis: {url: "redis://%s"}`, server.Addr())},
 		func() ([]byte, error) {
@@ -93,9 +94,9 @@ func postgresSnapshot(t *testing.T) snapshot {
 	}
 }
 
-// releasedResponses maps keys to response bodies. The sizes are chosen so that one body is stored as is, one is
-// compressible, and one is split into parts. Encrypted parts would add over a megabyte to a gzipped snapshot, so
-// only test/integration/compat covers them.
+// releasedResponses maps keys to response bodies. The sizes are chosen so that one body is stored
+// as is, one is compressible, and one is split into parts. Encrypted parts would add over a
+// megabyte to a gzipped snapshot, so only test/integration/compat covers them.
 func releasedResponses(encrypted bool) map[string]string {
 	bodies := map[string]string{"small": "paid", "middle": strings.Repeat("paid", 1000)}
 	if !encrypted {

@@ -16,8 +16,8 @@ const (
 	mismatches = "key_settings_mismatches"
 )
 
-// awaitMarkerWrites waits until p has written its marker again. Other background tasks write at most
-// three times in the marker's interval.
+// awaitMarkerWrites waits until p has written its marker again. Other background tasks write at
+// most three times in the marker's interval.
 func awaitMarkerWrites(t *testing.T, p *harness.Proxy) {
 	t.Helper()
 	const writes = `store_duration_seconds_count{op="shared"}`
@@ -78,8 +78,8 @@ func TestDataLossAfterPostgresRestore(t *testing.T) {
 		})
 }
 
-// awaitLossCondition waits until the instances report an unacknowledged loss (1) or none (0), and checks that they
-// remain ready.
+// awaitLossCondition waits until the instances report an unacknowledged loss (1) or none (0), and
+// checks that they remain ready.
 func awaitLossCondition(t *testing.T, want float64, instances ...*harness.ControlledProxy) {
 	t.Helper()
 	for _, p := range instances {
@@ -127,7 +127,8 @@ func TestDataLossIsReportedUntilAcknowledged(t *testing.T) {
 	harness.DecodeControl[harness.Object](t, b.Call(t, "POST", "/api/acknowledge-loss", ""), 200, "")
 }
 
-// Requests fail while the table is missing, so no retry executes again before an operator has accepted the loss.
+// Requests fail while the table is missing, so no retry executes again before an operator has
+// accepted the loss.
 func TestAcknowledgingLossCreatesPostgresTable(t *testing.T) {
 	t.Parallel()
 	srv, up := testenv.StartPostgres(t), harness.NewUpstream(t, harness.Created)
@@ -175,8 +176,9 @@ func TestPlannedRedisFailoverIsNotDataLoss(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
 	// The test needs a marker write that reaches only the master, so link drops that write from the
-	// replication stream. Promoting the replica at an arbitrary time is not enough: if the replica has
-	// received a write but not yet acknowledged it, the proxy retries that write and makes no new one.
+	// replication stream. Promoting the replica at an arbitrary time is not enough: if the replica
+	// has received a write but not yet acknowledged it, the proxy retries that write and makes no
+	// new one.
 	markerWrite := regexp.MustCompile(`SET\r\n\$\d+\r\n\S*\.marker\.`)
 	var promoting, detached atomic.Bool
 	link := testenv.NewShim(master.Addr())

@@ -105,7 +105,8 @@ func TestDelayedReleaseDoesNotFreeNewClaim(t *testing.T) {
 	waiter := p.SendAsync(req)
 	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="claim"}`, 2)
 
-	// If the latest WAIT has timed out, as it can on a busy machine, the proxy writes no claim, and so no release.
+	// If the latest WAIT has timed out, as it can on a busy machine, the proxy writes no claim, and
+	// so no release.
 	up.SetHandler(harness.RawCreated)
 	p.SendUntilFinal(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
 

@@ -26,7 +26,8 @@ func TestClaimWaitsForRedisReplica(t *testing.T) {
 
 	replica.Kill()
 	rejected := harness.Request{Key: harness.NewKey(), Body: "z"}
-	claims := func() int { return len(master.Client().Keys(t.Context(), s.Prefix+"[^.]*").Val()) } // excludes health probe keys
+	// excludes health probe keys
+	claims := func() int { return len(master.Client().Keys(t.Context(), s.Prefix+"[^.]*").Val()) }
 	before := claims()
 	p.Send(t, rejected).WantRejected(t, 503, "store_unavailable")
 	up.WantKeyExecutions(t, rejected.Key, 0)

@@ -223,7 +223,8 @@ func TestPostgresFailover(t *testing.T) {
 	primary.Kill()
 	rejected := harness.Request{Key: harness.NewKey(), Body: "z"}
 	p.Send(t, rejected).WantRejected(t, 503, "store_unavailable")
-	// A standby rejects the claim with which a replay starts, unless a pending rollback makes the proxy read first.
+	// A standby rejects the claim with which a replay starts, unless a pending rollback makes the
+	// proxy read first.
 	if res := p.Send(t, done); res.Status != 503 {
 		res.WantReplayOf(t, recorded)
 	}

@@ -66,8 +66,8 @@ func sendBurst(t *testing.T, p *harness.Proxy) {
 	}
 }
 
-// Each probe ends with a deletion, and an idle instance deletes nothing else. Five writes of the marker and the
-// census span at least one periodic store check, and many readiness checks.
+// Each probe ends with a deletion, and an idle instance deletes nothing else. Five writes of the
+// marker and the census span at least one periodic store check, and many readiness checks.
 func TestIdleInstanceDoesNotWriteProbes(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t)

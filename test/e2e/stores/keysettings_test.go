@@ -86,12 +86,14 @@ func TestRevertedVersionIsLoggedOnce(t *testing.T) {
 	with := func(settings string) harness.Config {
 		return harness.Config{Store: s, UpstreamURL: up.URL, Routes: "  - {name: payments, path: /pay" + settings + "}"}
 	}
-	// awaitSync returns once the store shows that an instance with the version is the latest to have compared its settings.
+	// awaitSync returns once the store shows that an instance with the version is the latest to
+	// have compared its settings.
 	awaitSync := func(version string) { awaitCheckFails(t, with(version+", identity_header: X-Account")) }
 	const v2 = ", version: '2'"
 	running := harness.Start(t, with(""))
 	awaitSync("")
-	// The two instances take turns at being the latest, so wait for a route that only the new one has.
+	// The two instances take turns at being the latest, so wait for a route that only the new one
+	// has.
 	const refunds = v2 + "}\n  - {name: refunds, path: /refund"
 	upgraded := harness.Start(t, with(refunds))
 	awaitSync(refunds)

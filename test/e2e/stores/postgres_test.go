@@ -85,7 +85,8 @@ func TestBlackholedStoreConnection(t *testing.T) {
 		relay := newLaggyRelay(t, s.Addr, 0)
 		size := map[string]string{"redis": "pool_size: 1", "postgres": "max_conns: 1"}[s.Kind]
 		up, p := harness.StartWithUpstream(t, s.Via(relay.addr, 2*time.Second, size), harness.Created, harness.PaymentsRoute)
-		// Only a PostgreSQL connection whose latest transaction took less than half of the timeout is replaced promptly.
+		// Only a PostgreSQL connection whose latest transaction took less than half of the timeout
+		// is replaced promptly.
 		p.SendUntilFinal(t, harness.Request{Key: harness.NewKey(), Body: "warm"}).WantFresh(t, 201)
 		relay.lost.Store(relay.count.Load())
 		start := time.Now()
@@ -99,8 +100,8 @@ func TestBlackholedStoreConnection(t *testing.T) {
 }
 
 // TestPostgresAlternatingUsers covers password rotation with two alternating users, each with a
-// personal schema at the front of its search_path. With the setup from docs/operations/stores.md, the user
-// that created the table can be dropped.
+// personal schema at the front of its search_path. With the setup from docs/operations/stores.md,
+// the user that created the table can be dropped.
 func TestPostgresAlternatingUsers(t *testing.T) {
 	t.Parallel()
 	server := harness.SharedPostgres(t)

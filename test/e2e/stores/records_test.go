@@ -39,8 +39,8 @@ func TestUnreadableRecords(t *testing.T) {
 	}
 }
 
-// An unreadable record is not a store outage, so a route that fails open must not forward the request,
-// even if the request matches only leniently.
+// An unreadable record is not a store outage, so a route that fails open must not forward the
+// request, even if the request matches only leniently.
 func TestUnreadableWebhookRecord(t *testing.T) {
 	t.Parallel()
 	s := harness.RedisStore(t)
@@ -52,7 +52,8 @@ func TestUnreadableWebhookRecord(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
-// A record in a format that this version can't read must block its key, even on the most permissive routes.
+// A record in a format that this version can't read must block its key, even on the most permissive
+// routes.
 func TestUnsupportedFormatBlocksItsKey(t *testing.T) {
 	t.Parallel()
 	for _, onUnknown := range []string{"hold", "release", "resend"} {

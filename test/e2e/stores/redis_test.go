@@ -21,7 +21,8 @@ func TestRedisIsLoading(t *testing.T) {
 	server.Do("eval", "for i = 1, 6000 do redis.call('set', 'ballast' .. i, string.rep('x', 1024)) end return 1", 0)
 	server.Do("save")
 	server.Kill()
-	server.BeginRestart("--key-load-delay", "20000") // loading takes two minutes unless the test removes the delay
+	// loading takes two minutes unless the test removes the delay
+	server.BeginRestart("--key-load-delay", "20000")
 	p.Send(t, next).WantRejected(t, 503, "store_unavailable")
 	p.Send(t, req).WantRejected(t, 503, "store_unavailable")
 	p.AwaitStoreOutage()
@@ -137,8 +138,9 @@ func cachedResponse(t *testing.T, d harness.Pending) *harness.Response {
 	return res
 }
 
-// TestKeysLostByStoreAreExecutedAgain demonstrates a limitation described in docs/concepts/guarantees.md: if
-// the store loses a key, the proxy can't distinguish that key from a new one.
+// TestKeysLostByStoreAreExecutedAgain demonstrates a limitation described in
+// docs/concepts/guarantees.md: if the store loses a key, the proxy can't distinguish that key from
+// a new one.
 func TestKeysLostByStoreAreExecutedAgain(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru")

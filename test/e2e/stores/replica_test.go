@@ -8,7 +8,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// Writes time out, but reads work. If the proxy took the store for silent, completed keys would pass through unread.
+// Writes time out, but reads work. If the proxy took the store for silent, completed keys would
+// pass through unread.
 func TestDeadReplicaRepeatsNoCompletedKey(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t, "--repl-diskless-sync-delay", "0")
@@ -25,8 +26,9 @@ func TestDeadReplicaRepeatsNoCompletedKey(t *testing.T) {
 
 	replica.Kill()
 	p.AwaitStoreOutage()
-	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201) // the write times out, and the outage becomes long
-	shim.DelayReplies(200 * time.Millisecond)                           // makes the retries overlap
+	// the write times out, and the outage becomes long
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
+	shim.DelayReplies(200 * time.Millisecond) // makes the retries overlap
 	before := len(up.Requests())
 	for _, d := range sendConcurrently(p, completed) {
 		if res := d.Wait(t); res.Status != 201 {
@@ -38,8 +40,8 @@ func TestDeadReplicaRepeatsNoCompletedKey(t *testing.T) {
 	}
 }
 
-// A claim commits locally but is never acknowledged. Neither the request nor its retry may wait for that claim as if
-// it belonged to a running request.
+// A claim commits locally but is never acknowledged. Neither the request nor its retry may wait for
+// that claim as if it belonged to a running request.
 func TestMissingStandbyLimitsWait(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartPostgres(t)
@@ -73,8 +75,8 @@ func TestMissingStandbyLimitsWait(t *testing.T) {
 	up.WantBodyExecutions(t, req.Body, 1)
 }
 
-// A read-only Redis rejects each claim within milliseconds. The requests must wait for the store, which
-// outage_timeout limits, and not also for turns in the backlog.
+// A read-only Redis rejects each claim within milliseconds. The requests must wait for the store,
+// which outage_timeout limits, and not also for turns in the backlog.
 func TestReadOnlyRedisLimitsWait(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)

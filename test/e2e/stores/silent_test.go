@@ -28,7 +28,8 @@ func wantUnavailable(t *testing.T, pending []harness.Pending) {
 	}
 }
 
-// awaitFailingFast repeats a burst of requests until most of them are rejected without a store call.
+// awaitFailingFast repeats a burst of requests until most of them are rejected without a store
+// call.
 func awaitFailingFast(t *testing.T, p *harness.Proxy, requests []harness.Request) {
 	t.Helper()
 	calls := func() int {

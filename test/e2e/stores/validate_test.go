@@ -8,7 +8,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// The first item of the production checklist must pass for a correct deployment, before and after its first start.
+// The first item of the production checklist must pass for a correct deployment, before and after
+// its first start.
 func TestStrictStoreCheck(t *testing.T) {
 	t.Parallel()
 	const hold = "  - {name: a, path: /pay, identity_header: X-Account}"

@@ -10,7 +10,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// With the default in_flight, a stream can be followed from its first event, but only after its client has left.
+// With the default in_flight, a stream can be followed from its first event, but only after its
+// client has left.
 func TestRetryReattachesToStream(t *testing.T) {
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		second := harness.NewGate(t)

@@ -148,10 +148,11 @@ func TestStoreFailsMidResponse(t *testing.T) {
 	const size, shortTimeout = 2_500_000, 5 * time.Second
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		for _, fault := range []struct {
-			name, body        string
-			timeout           time.Duration // store.timeout
-			stop, restore     func()
-			stopAt, restoreAt int  // call stop and restore after the client has read this many bytes
+			name, body    string
+			timeout       time.Duration // store.timeout
+			stop, restore func()
+			// call stop and restore after the client has read this many bytes
+			stopAt, restoreAt int
 			replays           bool // whether a retry gets a replay rather than a rejection
 		}{
 			{"recovers in time", download, harness.Timeout, srv.Pause, srv.Resume, size / 2, size/2 + 100_000, true},

@@ -36,7 +36,8 @@ func TestFollowersJoinLargeResponse(t *testing.T) {
 						t.Errorf("%s over %s: got %d bytes and error %v, want the complete body", contentType, protocol, len(got), err)
 					}
 				}
-				reused.Wait(t).WantRejected(t, 422, "key_reuse") // rejected only after the response has completed
+				// rejected only after the response has completed
+				reused.Wait(t).WantRejected(t, 422, "key_reuse")
 			}
 			up.WantExecutions(t, 2)
 		}

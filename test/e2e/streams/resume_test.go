@@ -149,7 +149,8 @@ func TestLastEventIDResumesStream(t *testing.T) {
 	if _, err := io.ReadFull(owner.Body, prefix); err != nil {
 		t.Fatal(err)
 	}
-	name := string(prefix[len("data: a\nid: "):][:8]) // the event ID's prefix identifies the execution
+	// the event ID's prefix identifies the execution
+	name := string(prefix[len("data: a\nid: "):][:8])
 	a, b, c, d := "data: a\nid: "+name+"-1\n\n", ": ping\n\ndata: b\nid: own\n\n", "data: c\r\nid: "+name+"-2\n\r\n", "data: d\nid: "+name+"-3\n\n"
 	after := map[string]string{"": a + b + c + d, name + "-1": b + c + d, "own": c + d, name + "-2": d, "12345678-2": a + b + c + d}
 	var live []harness.Pending

@@ -29,7 +29,8 @@ func wantBody(t *testing.T, res *http.Response, want []byte) {
 	}
 }
 
-// TestStalledClientDoesNotStallRecording is CPU-heavy, so it must not run in parallel with other tests.
+// TestStalledClientDoesNotStallRecording is CPU-heavy, so it must not run in parallel with other
+// tests.
 func TestStalledClientDoesNotStallRecording(t *testing.T) {
 	for _, c := range []struct{ protocol, contentType, routes string }{
 		{"HTTP/1.1", download, largeRoute},
@@ -53,7 +54,8 @@ func TestStalledClientDoesNotStallRecording(t *testing.T) {
 }
 
 func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
-	const size = 40*240<<10 + 200_000 // the store splits this into 40 full parts of 240 KiB and a shorter one
+	// the store splits this into 40 full parts of 240 KiB and a shorter one
+	const size = 40*240<<10 + 200_000
 	for name, c := range map[string]struct {
 		storeBytes   int
 		limit, cause string
@@ -88,7 +90,8 @@ func TestSlowClientSurvivesAbandonedRecording(t *testing.T) {
 }
 
 func TestSlowClientSurvivesStoreOutage(t *testing.T) {
-	t.Run("alone", testSlowClientInOutage) // this test is CPU-heavy, so it must not run in parallel with other tests
+	// this test is CPU-heavy, so it must not run in parallel with other tests
+	t.Run("alone", testSlowClientInOutage)
 }
 
 func testSlowClientInOutage(t *testing.T) {
@@ -149,7 +152,8 @@ func TestClientThatKeepsUpCausesNoStoreReads(t *testing.T) {
 	}, harness.ResumableRoute)
 	client, event := harness.HTTPClients(t)["HTTP/1.1"], make([]byte, size)
 	var req harness.Request
-	// Retry, because the proxy rightly leaves behind a client that a busy machine stalls for a second.
+	// Retry, because the proxy rightly leaves behind a client that a busy machine stalls for a
+	// second.
 	harness.Eventually(t, "a delivery without store reads", func() bool {
 		before := reads.Load()
 		req = harness.Request{Key: harness.NewKey(), Body: harness.NewKey()}

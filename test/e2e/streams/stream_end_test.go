@@ -50,7 +50,8 @@ func TestFollowersGetUnannouncedTrailers(t *testing.T) {
 	t.Parallel()
 	for protocol, client := range harness.HTTPClients(t) {
 		for _, respond := range []func(*harness.Gate) harness.Handler{
-			func(g *harness.Gate) harness.Handler { return harness.TwoEvents(stream, g) }, // this response also declares a trailer
+			// this response also declares a trailer
+			func(g *harness.Gate) harness.Handler { return harness.TwoEvents(stream, g) },
 			func(g *harness.Gate) harness.Handler { return twoHalves(size, g) },
 		} {
 			g, key := harness.NewGate(t), harness.NewKey()

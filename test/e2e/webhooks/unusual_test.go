@@ -161,7 +161,8 @@ func TestGzipBody(t *testing.T) {
 
 	p.Send(t, gzipped("/id", largest+" ")).WantFresh(t, 200) // too large to read
 
-	// A compressed request takes its key from a later source if it can, and that key must not change.
+	// A compressed request takes its key from a later source if it can, and that key must not
+	// change.
 	req := gzipped("/header", `{"id":1}`)
 	req.Header = append(req.Header, "X-Id: a")
 	p.Send(t, req).WantFresh(t, 200)

@@ -1,4 +1,5 @@
-// Package clients tests the proxy with third-party HTTP and gRPC clients, as their users configure them.
+// Package clients tests the proxy with third-party HTTP and gRPC clients, as their users configure
+// them.
 package clients
 
 import (
@@ -125,7 +126,8 @@ func TestClients(t *testing.T) {
 			checkBasics(t, c.name, c.command)
 			row := fmt.Sprintf("| [%s](../../test/integration/clients/%s/%s) | %s | %s | %s | %s | %s |\n", c.name, clientDir, c.file, version,
 				onTimeout(t, c.command), onInProgress(t, c.command), onOverloaded(t, c.command), onConnectionCut(t, c.command))
-			if !strings.Contains(table, "/"+c.file+")") { // a program's other variants are tested but not listed
+			// a program's other variants are tested but not listed
+			if !strings.Contains(table, "/"+c.file+")") {
 				table += row
 			}
 		})
@@ -164,8 +166,8 @@ func checkBasics(t *testing.T, name, command string) {
 	}
 }
 
-// onTimeout reports how the client handles its own timeout while the upstream is still working. If the
-// client retries, the retry must wait and get the response.
+// onTimeout reports how the client handles its own timeout while the upstream is still working. If
+// the client retries, the retry must wait and get the response.
 func onTimeout(t *testing.T, command string) string {
 	c := newClientFixture(t, "TIMEOUT_SECONDS=3 "+command, harness.Config{})
 	g := harness.NewGate(t)
@@ -189,7 +191,8 @@ func onTimeout(t *testing.T, command string) string {
 	return cell
 }
 
-// onInProgress reports how the client handles a 409 for a key whose first client is still connected.
+// onInProgress reports how the client handles a 409 for a key whose first client is still
+// connected.
 func onInProgress(t *testing.T, command string) string {
 	// By default, the second client would wait if it took more than five seconds to start.
 	c, g := newClientFixture(t, command, harness.Config{Defaults: "in_flight: reject"}), harness.NewGate(t)

@@ -49,7 +49,8 @@ func (s *till) start(t *testing.T) string {
 	return "h2c://" + l.Addr().String()
 }
 
-// A gRPC client's deadline ends only its attempt. The service keeps working, and a retry gets the result.
+// A gRPC client's deadline ends only its attempt. The service keeps working, and a retry gets the
+// result.
 func TestGRPCDeadline(t *testing.T) {
 	if !*all {
 		t.Skip("requires -all")

@@ -46,8 +46,8 @@ func TestKeySettingsAreShared(t *testing.T) {
 	})
 }
 
-// TestDataLossIsShared empties the store under one version. The other version, which starts afterward, learns about
-// the loss from the store, and acknowledges it for both.
+// TestDataLossIsShared empties the store under one version. The other version, which starts
+// afterward, learns about the loss from the store, and acknowledges it for both.
 func TestDataLossIsShared(t *testing.T) {
 	t.Parallel()
 	forEachDirection(t, func(t *testing.T, writer, reader string) {

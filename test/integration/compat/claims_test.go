@@ -27,7 +27,8 @@ func TestClaimsAreRespected(t *testing.T) {
 	})
 }
 
-// An instance marks a claim when its client disconnects, so that a retry on the other version waits for the response.
+// An instance marks a claim when its client disconnects, so that a retry on the other version waits
+// for the response.
 func TestAbandonedClaimsAreRespected(t *testing.T) {
 	cfg := sharedConfig
 	cfg.Defaults = "lease: 1h" // never due for renewal, so the only renewal is the mark
@@ -64,7 +65,8 @@ func TestAbandonedClaimsAreRespected(t *testing.T) {
 	})
 }
 
-// TestStreamIsFollowed reads the first part of a stream while the other version is still recording it.
+// TestStreamIsFollowed reads the first part of a stream while the other version is still recording
+// it.
 func TestStreamIsFollowed(t *testing.T) {
 	forEachPair(t, sharedConfig, func(t *testing.T, p pair) {
 		gate := harness.NewGate(t)
@@ -126,7 +128,8 @@ func TestUnknownOutcomesAreRecovered(t *testing.T) {
 	})
 }
 
-// wantSameDetails checks that both versions describe the single key that matches query in the same way.
+// wantSameDetails checks that both versions describe the single key that matches query in the same
+// way.
 func (p pair) wantSameDetails(t *testing.T, query string) {
 	t.Helper()
 	var details [2]map[string]any

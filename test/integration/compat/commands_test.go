@@ -7,7 +7,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// A package upgrade replaces the binary, but leaves the old instance running if the new one rejects its file.
+// A package upgrade replaces the binary, but leaves the old instance running if the new one rejects
+// its file.
 func TestNewCommandsControlOldInstance(t *testing.T) {
 	t.Parallel()
 	gate := harness.NewGate(t)

@@ -67,15 +67,16 @@ func at(target string, req harness.Request) harness.Request {
 	return req
 }
 
-// withOtherCredentials returns req with another value in its last header, which must be Authorization.
+// withOtherCredentials returns req with another value in its last header, which must be
+// Authorization.
 func withOtherCredentials(req harness.Request) harness.Request {
 	req.Header = slices.Clone(req.Header)
 	req.Header[len(req.Header)-1] = "Authorization: Bearer another-token"
 	return req
 }
 
-// serve is the upstream's default handler. It repeats operation IDs, finds every reference, and redirects
-// from /hops/1 through /hops/2 to /hops/3.
+// serve is the upstream's default handler. It repeats operation IDs, finds every reference, and
+// redirects from /hops/1 through /hops/2 to /hops/3.
 func serve(w http.ResponseWriter, r *harness.UpstreamRequest) {
 	w.Header().Set(operationHeader, r.Header.Get(operationHeader))
 	if reference, ok := strings.CutPrefix(r.Target, "/find?id="); ok {
@@ -102,8 +103,8 @@ type pair struct {
 	writer, reader *harness.ControlledProxy
 }
 
-// forEachPair runs a test in both directions, on Redis and on PostgreSQL. It appends cfg.Store.YAML to the
-// store's settings.
+// forEachPair runs a test in both directions, on Redis and on PostgreSQL. It appends cfg.Store.YAML
+// to the store's settings.
 func forEachPair(t *testing.T, cfg harness.Config, test func(*testing.T, pair)) {
 	t.Helper()
 	t.Parallel()
@@ -153,7 +154,8 @@ func (p pair) begin(t *testing.T, to *harness.ControlledProxy, req harness.Reque
 	return running, gate
 }
 
-// resolveOnlyUnknown resolves the store's single unknown outcome. The verdict holds fields of the JSON request.
+// resolveOnlyUnknown resolves the store's single unknown outcome. The verdict holds fields of the
+// JSON request.
 func resolveOnlyUnknown(t *testing.T, p *harness.ControlledProxy, verdict string) *harness.Response {
 	t.Helper()
 	keys := p.ListKeys(t, "state=unknown")

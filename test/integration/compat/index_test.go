@@ -8,7 +8,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// Both versions update Redis's index of unfinished keys, so a complete index hides no key of the other version.
+// Both versions update Redis's index of unfinished keys, so a complete index hides no key of the
+// other version.
 func TestIndexIsShared(t *testing.T) {
 	t.Parallel()
 	srv := testenv.StartRedis(t)

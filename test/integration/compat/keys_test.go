@@ -12,7 +12,8 @@ const (
 	formPreset = `preset: form, key_from: [{fingerprint: 1h}]` // the longer window outlasts the test
 )
 
-// keySettings covers the settings that determine a request's ID, its fingerprint, or what is recorded.
+// keySettings covers the settings that determine a request's ID, its fingerprint, or what is
+// recorded.
 var keySettings = map[string]string{
 	"version":                  `version: "2"`,
 	"tenant":                   `tenant_header: X-Account`,

@@ -74,7 +74,8 @@ func TestRedirectChainsAreShared(t *testing.T) {
 	})
 }
 
-// The cookies in a record of the other version go only to the original session, and never to a CSRF token alone.
+// The cookies in a record of the other version go only to the original session, and never to a CSRF
+// token alone.
 func TestCookiesStayBound(t *testing.T) {
 	const routes = `  - {name: signup, path: /signup, preset: form, key_from: [{fingerprint: 1h}], identity: {from: [{form: token}]}}`
 	const original = "_ga=1; session=0123456789abcdef"

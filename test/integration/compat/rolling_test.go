@@ -72,7 +72,8 @@ func (op operation) request() harness.Request {
 	return harness.Request{Key: fmt.Sprintf("key-%d", op), Body: strconv.Itoa(int(op)), Header: []string{"X-Account: acme"}}
 }
 
-// response returns the upstream's response. A nil body means that the upstream drops the connection.
+// response returns the upstream's response. A nil body means that the upstream drops the
+// connection.
 func (op operation) response() (contentType string, body []byte) {
 	switch op % 25 {
 	case 0:

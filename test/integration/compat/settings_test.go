@@ -40,7 +40,8 @@ func (c choice) String() string {
 	return c.path + ": " + c.value
 }
 
-// samples has values for the settings that other settings depend on, but whose schema lists no values.
+// samples has values for the settings that other settings depend on, but whose schema lists no
+// values.
 var samples = map[string]string{
 	"key_from": "[{json: /id}]", "tenant_header": "X-Tenant", "identity_header": "X-Account", "identity.headers": "[X-User]",
 	"fingerprint.headers": "[X-Action]", "fingerprint.cookies": "[session]", "fingerprint.ignore": "[nonce]",
@@ -90,7 +91,8 @@ func newCombinations(t *testing.T, route *changelog.Schema) (added []string) {
 	return added
 }
 
-// rejectedRoutes validates a configuration with the given routes and returns the invalid ones' indexes.
+// rejectedRoutes validates a configuration with the given routes and returns the invalid ones'
+// indexes.
 func rejectedRoutes(t *testing.T, binary string, routes [][]choice) map[int]bool {
 	t.Helper()
 	config := "upstream: {url: http://app}\nroutes:\n"

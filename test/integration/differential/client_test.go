@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	// origin is the same for direct and proxied clients, so that absolute URLs in responses are comparable.
+	// origin is the same for direct and proxied clients, so that absolute URLs in responses are
+	// comparable.
 	origin  = "http://api.test"
 	payment = `{"amount":2500}`
 )
@@ -94,7 +95,8 @@ func (d deployment) newClient(t *testing.T, addr string) *client {
 	return c
 }
 
-// tlsTerminator stands in for a load balancer: it sends https requests as plain HTTP with X-Forwarded-Proto.
+// tlsTerminator stands in for a load balancer: it sends https requests as plain HTTP with
+// X-Forwarded-Proto.
 type tlsTerminator struct{ next http.RoundTripper }
 
 func (l tlsTerminator) RoundTrip(req *http.Request) (*http.Response, error) {

@@ -75,7 +75,8 @@ func TestSchemeReachesDjango(t *testing.T) {
 	}
 }
 
-// The test runs itself again in a network namespace, whose loopback interface has the balancer's address.
+// The test runs itself again in a network namespace, whose loopback interface has the balancer's
+// address.
 func TestLinkLocalBalancer(t *testing.T) {
 	const balancer = "169.254.169.126"
 	program := testenv.RequireBinary(t)
@@ -112,7 +113,8 @@ http {
 	return addr
 }
 
-// wantOrder sends an order with a new key from the given IP address, and checks the response's status and body.
+// wantOrder sends an order with a new key from the given IP address, and checks the response's
+// status and body.
 func wantOrder(t *testing.T, from, addr, want string, fields ...string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+addr+"/orders", nil)

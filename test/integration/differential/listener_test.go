@@ -94,8 +94,9 @@ func relayOverTLS(t *testing.T, addr string, config *tls.Config) string {
 	return l.Addr().String()
 }
 
-// A cancelingTransport stands in for a load balancer with a short timeout. It cancels each request as
-// soon as the server has received it, and then retries it. All clients share its HTTP/2 connections.
+// A cancelingTransport stands in for a load balancer with a short timeout. It cancels each request
+// as soon as the server has received it, and then retries it. All clients share its HTTP/2
+// connections.
 type cancelingTransport struct {
 	*http.Transport
 	arrived atomic.Pointer[func()] // called for the next request that the server receives
@@ -175,7 +176,8 @@ func (b *cancelingTransport) abandon(t *testing.T, d deployment) (finish func())
 	}
 }
 
-// halfClose upgrades a connection, and sends its message only after the server has finished writing.
+// halfClose upgrades a connection, and sends its message only after the server has finished
+// writing.
 func halfClose(c *client) response {
 	conn, err := net.Dial("tcp", c.addr)
 	must(c.t, err)

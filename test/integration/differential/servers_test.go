@@ -82,7 +82,8 @@ func (s server) start(t *testing.T, executionDir string) (addr string) {
 }
 
 func serverCommand(args []string) *exec.Cmd {
-	const unpacked = "../../../../.cache/services/root" // where scripts/services.sh unpacks packages
+	// where scripts/services.sh unpacks packages
+	const unpacked = "../../../../.cache/services/root"
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH="+unpacked+pythonModules,

@@ -151,7 +151,8 @@ idemproxy demo --api 127.0.0.1:3001
 idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?drop=first' -H 'X-Account: acme' -H 'Idempotency-Key: refund-1' -d '{"amount": 1}' | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
 `,
-	// This script makes Redis lose the payment's key, and retries the payment, so that the page finds a real duplicate.
+	// This script makes Redis lose the payment's key, and retries the payment, so that the page
+	// finds a real duplicate.
 	"docs/operations/troubleshooting.md": "mkdir logs" + strings.Replace(redisProxySetup, "serve -c idemproxy.yaml", "serve -c idemproxy.yaml 2>logs/proxy.log", 1) + `
 echo '{"amount": 1}' >payment.json
 until grep -q key_hash logs/proxy.log && redis-cli -u redis://127.0.0.1:6379 keys '*.marker.*' | grep marker; do sleep 0.1; done
@@ -375,7 +376,8 @@ func checkReferences(b block) error {
 	return nil
 }
 
-// checkMakeTarget verifies the arguments of a make command: a target, optionally followed by SUITE=NAME.
+// checkMakeTarget verifies the arguments of a make command: a target, optionally followed by
+// SUITE=NAME.
 func checkMakeTarget(arguments string) error {
 	target, suite, hasSuite := strings.Cut(arguments, " SUITE=")
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))

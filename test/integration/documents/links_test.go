@@ -15,9 +15,9 @@ import (
 	"idemproxy/test/support/changelog"
 )
 
-// referenceRE captures a path under docs or a README under test, with its optional anchor. The first
-// alternative consumes the prefix that scripts/prepare-release.sh adds to such a path, and the second one
-// consumes other URLs, whose paths belong to other sites.
+// referenceRE captures a path under docs or a README under test, with its optional anchor. The
+// first alternative consumes the prefix that scripts/prepare-release.sh adds to such a path, and
+// the second one consumes other URLs, whose paths belong to other sites.
 var referenceRE = regexp.MustCompile(`https://github\.com/[\w.-]+/[\w.-]+/blob/v\d[^/]*/|https?://[^\s)"]+|((?:docs/[\w/-]+\.(?:md|png|svg)|\btest/(?:\w+/)?README\.md)(?:#[\w-]+)?)`)
 
 // TestLinks verifies that references to the documentation point to existing files and headings.

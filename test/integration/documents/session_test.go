@@ -78,7 +78,8 @@ func (s *session) substitute(text string) string {
 }
 
 // port returns the actual port for a documented one. The first use of certain ports starts a
-// server: Redis for 6379, PostgreSQL for 5432, an HTTP upstream for 8000, and a gRPC upstream for 50051.
+// server: Redis for 6379, PostgreSQL for 5432, an HTTP upstream for 8000, and a gRPC upstream
+// for 50051.
 func (s *session) port(number string) int {
 	if s.ports[number] == 0 {
 		s.ports[number] = testenv.FreePort()

@@ -77,7 +77,8 @@ func testInvalidRequest(t *testing.T, c *customer) {
 func testDecline(t *testing.T, c *customer) {
 	c.pay(t, `{"amount": 2000}`, `402 {"error":"declined"}`, func(w http.ResponseWriter, send func() *harness.Response) {
 		send()
-		c.db.query(t, "UPDATE accounts SET balance = balance + 5000 WHERE name = '"+c.account+"'") // a second execution would succeed
+		// a second execution would succeed
+		c.db.query(t, "UPDATE accounts SET balance = balance + 5000 WHERE name = '"+c.account+"'")
 		w.WriteHeader(504)
 	})
 	c.wantAccount(t, 1, 5999)
@@ -101,7 +102,8 @@ func testRace(t *testing.T, c *customer) {
 	c.wantAccount(t, 2, 899)
 }
 
-// The proxy crashes with its memory store after the commit. A second execution would fail on the reference.
+// The proxy crashes with its memory store after the commit. A second execution would fail on the
+// reference.
 func testLostStore(t *testing.T, c *customer) {
 	committed, crashed := make(chan struct{}), make(chan struct{})
 	wait := c.startPayment(t, `{"amount": 100, "reference": "a"}`, func(_ http.ResponseWriter, send func() *harness.Response) {
@@ -127,7 +129,8 @@ func testCleanup(t *testing.T, db *database) {
 
 const operationHeader = "Idempotency-Operation"
 
-// A fault handles an attempt between the proxy and the service. send forwards it, and returns the response.
+// A fault handles an attempt between the proxy and the service. send forwards it, and returns the
+// response.
 type fault func(w http.ResponseWriter, send func() *harness.Response)
 
 func lose(status int) fault {
@@ -137,7 +140,8 @@ func lose(status int) fault {
 	}
 }
 
-// A customer has an account and a proxy of its own. It has made one payment, which leaves a balance of 999.
+// A customer has an account and a proxy of its own. It has made one payment, which leaves a balance
+// of 999.
 type customer struct {
 	db        *database
 	cutter    *commitCutter
@@ -175,8 +179,8 @@ func serve(t *testing.T, h http.HandlerFunc) string {
 	return server.URL
 }
 
-// sender returns a function that sends r to addr, with the customer's identity and one of its own headers. Like
-// a gateway, it responds with 502 if that fails.
+// sender returns a function that sends r to addr, with the customer's identity and one of its own
+// headers. Like a gateway, it responds with 502 if that fails.
 func (c *customer) sender(r *http.Request, addr, header string) func() *harness.Response {
 	body, _ := io.ReadAll(r.Body)
 	raw := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: %s\r\nX-Account: %s\r\n%s: %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s",
@@ -219,8 +223,8 @@ except urllib.error.HTTPError as error:
 print(response.status, response.read().decode().replace(" ", ""))
 `
 
-// startPayment runs the documented Python client, whose first attempt meets f. The returned function checks the
-// start of the status and body that the client ends with.
+// startPayment runs the documented Python client, whose first attempt meets f. The returned
+// function checks the start of the status and body that the client ends with.
 func (c *customer) startPayment(t *testing.T, body string, f fault) (wait func(want string)) {
 	if f != nil {
 		c.nextFault.Store(&f)
@@ -257,8 +261,8 @@ func (c *customer) wantAccount(t *testing.T, payments, balance int) {
 	}
 }
 
-// A commitCutter relays a service's database connections. Once a connection has mentioned account, the cutter
-// closes it in place of the reply to its next COMMIT.
+// A commitCutter relays a service's database connections. Once a connection has mentioned account,
+// the cutter closes it in place of the reply to its next COMMIT.
 type commitCutter struct {
 	addr    string
 	account atomic.Pointer[string] // nil again after the cut

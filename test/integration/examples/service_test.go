@@ -1,4 +1,5 @@
-// Package examples tests the services in examples/exactly-once behind the real proxy, and the script that checks them.
+// Package examples tests the services in examples/exactly-once behind the real proxy, and the
+// script that checks them.
 package examples
 
 import (

@@ -25,7 +25,8 @@ LoadModule remoteip_module {root}/usr/lib/apache2/modules/mod_remoteip.so
 </Location>
 `
 
-// TestServerStatusStaysPrivate checks "Every client is localhost" in docs/guides/reverse-proxies.md.
+// TestServerStatusStaysPrivate checks "Every client is localhost" in
+// docs/guides/reverse-proxies.md.
 func TestServerStatusStaysPrivate(t *testing.T) {
 	testenv.RequireProgram(t, "nginx")
 	remedy, local := guideBlock(t, "apache"), net.IPv4(127, 0, 0, 1)
@@ -45,7 +46,8 @@ func TestServerStatusStaysPrivate(t *testing.T) {
 					for _, forged := range []string{"", "127.0.0.1", "::1, 127.0.0.1", "nonsense,"} {
 						wantStatusPage(t, client, addr, forged, test.want)
 					}
-					// This machine may have no private address, so also relay a private client's forgery.
+					// This machine may have no private address, so also relay a private client's
+					// forgery.
 					wantStatusPage(t, loopback, addr, "127.0.0.1, 10.0.0.5", test.want)
 				}
 			}
@@ -76,7 +78,8 @@ func startStatusPage(t *testing.T, conf string) *upstream {
 	return s.run(t)
 }
 
-// startProxyAndGateway returns the addresses of a new proxy, and of an nginx with the guide's location in front of it.
+// startProxyAndGateway returns the addresses of a new proxy, and of an nginx with the guide's
+// location in front of it.
 func startProxyAndGateway(t *testing.T, u *upstream, host net.IP) []string {
 	t.Helper()
 	free := func() string { return net.JoinHostPort(host.String(), strconv.Itoa(testenv.FreePort())) }
@@ -94,7 +97,8 @@ func startProxyAndGateway(t *testing.T, u *upstream, host net.IP) []string {
 	return []string{proxy, gateway}
 }
 
-// ownAddresses returns this machine's addresses that a server on the loopback interface takes for remote clients.
+// ownAddresses returns this machine's addresses that a server on the loopback interface takes for
+// remote clients.
 func ownAddresses(t *testing.T) (ips []net.IP) {
 	t.Helper()
 	addrs, err := net.InterfaceAddrs()

@@ -8,13 +8,14 @@ import "syscall"
 // server's documentation. Each application reads the request body, appends the query string to the
 // file "executed", and responds with 201.
 type server struct {
-	name      string
-	always    bool              // tested even without -all
-	requires  string            // program that must be installed
-	files     map[string]string // contents by file name; {dir}, {port}, and {root} are expanded in files and commands
-	processes []process         // the last process accepts client connections
-	path      string            // URL path of the application
-	graceful  bool              // with keep-alive off, no request fails during a graceful restart
+	name     string
+	always   bool   // tested even without -all
+	requires string // program that must be installed
+	// contents by file name; {dir}, {port}, and {root} are expanded in files and commands
+	files     map[string]string
+	processes []process // the last process accepts client connections
+	path      string    // URL path of the application
+	graceful  bool      // with keep-alive off, no request fails during a graceful restart
 }
 
 // A process describes a server command that runs in the foreground.
@@ -104,7 +105,8 @@ http {
   }
 }
 `
-	// Without process_control_timeout, which docs/guides/legacy.md recommends, a reload kills busy workers.
+	// Without process_control_timeout, which docs/guides/legacy.md recommends, a reload kills busy
+	// workers.
 	fpm = `[global]
 error_log = {dir}/log
 process_control_timeout = 30s

@@ -72,12 +72,13 @@ func startShop(t *testing.T) *shop {
 	application := servers[0]
 	application.path = "/ready.php"
 	application.files = map[string]string{
-		"apache.conf":    shopApacheConf,
-		"ready.php":      "<?php http_response_code(201);",
-		"index.php":      readExample("shop/index.php"),
-		"payment.php":    paymentPHP,
-		".htaccess":      readExample("shop/.htaccess") + "php_value session.save_path {dir}\n",
-		"idemproxy.yaml": readExample("config/idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h"), // the fingerprint window must outlast the test
+		"apache.conf": shopApacheConf,
+		"ready.php":   "<?php http_response_code(201);",
+		"index.php":   readExample("shop/index.php"),
+		"payment.php": paymentPHP,
+		".htaccess":   readExample("shop/.htaccess") + "php_value session.save_path {dir}\n",
+		// the fingerprint window must outlast the test
+		"idemproxy.yaml": readExample("config/idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h"),
 		"nginx.conf":     shopNginxConf,
 		"shop.conf":      readExample("nginx.conf", "listen 443", "listen "+front, "idemproxy:8080", proxy, "/tmp/", "{dir}/"),
 	}

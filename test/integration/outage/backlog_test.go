@@ -12,13 +12,15 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// This file tests that the operations which the proxy has delayed don't overrun a service with limited capacity.
+// This file tests that the operations which the proxy has delayed don't overrun a service with
+// limited capacity.
 
 // steadyRate is the number of operations a second that keeps a busyService 38% busy.
 const steadyRate = 60
 
-// A busyService is testdata/busy.py behind nginx and uWSGI, whose 16 workers can handle 160 payments a second.
-// Another 64 fit in the listen queue of uWSGI's Unix socket, and nginx answers the rest with 502.
+// A busyService is testdata/busy.py behind nginx and uWSGI, whose 16 workers can handle 160
+// payments a second. Another 64 fit in the listen queue of uWSGI's Unix socket, and nginx answers
+// the rest with 502.
 type busyService struct {
 	url      string
 	payments testenv.LogFile
@@ -28,7 +30,8 @@ func startBusyService(t *testing.T) *busyService {
 	t.Helper()
 	dir, addr := t.TempDir(), testenv.FreeAddr()
 	socket, payments := filepath.Join(dir, "socket"), filepath.Join(dir, "payments")
-	plugins, _ := filepath.Abs("../../../.cache/services/root/usr/lib/uwsgi/plugins") // uWSGI also searches the installed ones
+	// uWSGI also searches the installed ones
+	plugins, _ := filepath.Abs("../../../.cache/services/root/usr/lib/uwsgi/plugins")
 	cmd := exec.Command(testenv.RequireProgram(t, "uwsgi-core"), "--plugins-dir", plugins, "--plugins", "python3",
 		"--socket", socket, "--listen", "64", "--threads", "16", "--disable-logging",
 		"--need-app", "--wsgi-file", "testdata/busy.py", "--env", "PAYMENTS="+payments)
@@ -42,8 +45,9 @@ func startBusyService(t *testing.T) *busyService {
 
 func (s *busyService) executions(item string) int { return strings.Count(s.payments.String(), item) }
 
-// wantBacklogToDrain sends operations at steadyRate for one second before an interruption, three during it, and three
-// after it. It checks that each is executed once. The proxy has its default settings.
+// wantBacklogToDrain sends operations at steadyRate for one second before an interruption, three
+// during it, and three after it. It checks that each is executed once. The proxy has its default
+// settings.
 func wantBacklogToDrain(t *testing.T, store harness.Store, interrupt func(*harness.Proxy) (end func())) {
 	t.Helper()
 	s := startBusyService(t)

@@ -1,6 +1,6 @@
-// Package outage counts the operations that an outage costs behind real gateways and with real databases.
-// Run the tests with "make test SUITE=integration". The test with WordPress is in test/deploy/forms, and
-// uses this package's Client.
+// Package outage counts the operations that an outage costs behind real gateways and with real
+// databases. Run the tests with "make test SUITE=integration". The test with WordPress is in
+// test/deploy/forms, and uses this package's Client.
 package outage
 
 import (
@@ -27,8 +27,9 @@ const (
 
 var waitingMetric = regexp.MustCompile(`(?m)^idemproxy_waiting\{reason="upstream".*\} (\d+)$`)
 
-// A Client sends operations through the proxy, each with its own key and the form body "item=NAME". It retries
-// until it gets a success, a replayed error, or "X-Should-Retry: false". Only the test's goroutine may use it.
+// A Client sends operations through the proxy, each with its own key and the form body "item=NAME".
+// It retries until it gets a success, a replayed error, or "X-Should-Retry: false". Only the test's
+// goroutine may use it.
 type Client struct {
 	URL       string
 	Hosts     []string     // Host headers, used in turn; empty for the host of URL
@@ -95,16 +96,17 @@ func (c *Client) Send(t *testing.T, n int) {
 	}
 }
 
-// AwaitHealthPath waits until the probe that follows the first success has passed. An outage that began earlier would
-// make the proxy ignore health_path.
+// AwaitHealthPath waits until the probe that follows the first success has passed. An outage that
+// began earlier would make the proxy ignore health_path.
 func (c *Client) AwaitHealthPath(t *testing.T) {
 	t.Helper()
 	testenv.Eventually(t, "health_path to pass", func() bool { return strings.Contains(c.Log.String(), "health_path verified") })
 	time.Sleep(200 * time.Millisecond) // the least time between two probes that 500s start
 }
 
-// SendDuringOutage begins n operations, each once the earlier ones have ended or are waiting in the proxy.
-// The second also waits until the proxy has had time for a probe, so the losses don't depend on the machine's speed.
+// SendDuringOutage begins n operations, each once the earlier ones have ended or are waiting in the
+// proxy. The second also waits until the proxy has had time for a probe, so the losses don't depend
+// on the machine's speed.
 func (c *Client) SendDuringOutage(t *testing.T, n int) {
 	t.Helper()
 	for i := range n {
@@ -118,7 +120,8 @@ func (c *Client) SendDuringOutage(t *testing.T, n int) {
 	}
 }
 
-// waiting returns the number of requests that wait for the upstream, or 0 if the metric is unavailable.
+// waiting returns the number of requests that wait for the upstream, or 0 if the metric is
+// unavailable.
 func (c *Client) waiting() (n int) {
 	res, err := http.Get("http://" + c.AdminAddr + "/metrics")
 	if err != nil {
@@ -133,8 +136,9 @@ func (c *Client) waiting() (n int) {
 	return n
 }
 
-// WantFailedAtMost waits for all operations to end. It checks that none was executed twice, and that at most limit
-// have failed, for the client or in the service's records. The executions function counts an item in those records.
+// WantFailedAtMost waits for all operations to end. It checks that none was executed twice, and
+// that at most limit have failed, for the client or in the service's records. The executions
+// function counts an item in those records.
 func (c *Client) WantFailedAtMost(t *testing.T, limit int, executions func(item string) int) {
 	t.Helper()
 	c.running.Wait()

@@ -31,7 +31,8 @@ func compare(t *testing.T, setups []setup, test func(*testing.T, setup)) {
 	}
 }
 
-// customers send each request on a new connection, as separate clients do. They retry only when the fault is over.
+// customers send each request on a new connection, as separate clients do. They retry only when the
+// fault is over.
 type customers struct {
 	setup
 	addr, method string
@@ -150,7 +151,8 @@ func (s pythonServer) logged(text string) int { return strings.Count(s.Log.Strin
 
 func (s pythonServer) executions(body string) int { return s.logged("executed " + body) }
 
-// excerpt returns the part of a file in the repository from the first occurrence of start up to the next end.
+// excerpt returns the part of a file in the repository from the first occurrence of start up to the
+// next end.
 func excerpt(t *testing.T, file, start, end string) string {
 	t.Helper()
 	text, err := os.ReadFile("../../../" + file)

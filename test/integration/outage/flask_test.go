@@ -12,7 +12,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// python returns a command for Debian's interpreter, which also finds the packages that scripts/services.sh has unpacked.
+// python returns a command for Debian's interpreter, which also finds the packages that
+// scripts/services.sh has unpacked.
 func python(args ...string) *exec.Cmd {
 	unpacked, _ := filepath.Abs("../../../.cache/services/root/usr/lib")
 	libraries, _ := filepath.Glob(unpacked + "/*-linux-gnu*")
@@ -56,7 +57,8 @@ func (s *shop) executions(item string) int {
 	return int(s.db.Query("SELECT count(*) FROM payments WHERE item = $1", item))
 }
 
-// Flask answers 500 while its database is down. Only the operation that reveals the outage may fail.
+// Flask answers 500 while its database is down. Only the operation that reveals the outage may
+// fail.
 func TestFlaskDatabaseRestart(t *testing.T) {
 	t.Parallel()
 	s := startShop(t)
@@ -75,7 +77,8 @@ func TestFlaskDatabaseRestart(t *testing.T) {
 func TestSlowHomePageAfterCrash(t *testing.T) {
 	t.Parallel()
 	s := startShop(t)
-	// The trial follows after 4 seconds. If probes occupied all workers, it would take more than 12.
+	// The trial follows after 4 seconds. If probes occupied all workers, it would take more
+	// than 12.
 	p, c := startProxy(t, harness.Config{
 		UpstreamURL: s.url, OutageTimeout: "11s",
 		Routes: harness.PaymentsRoute + "\n  - {name: crash, path: /crash}",

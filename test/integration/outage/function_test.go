@@ -14,7 +14,8 @@ func TestFunctionOnRootRoute(t *testing.T) {
 		if item == "order-0001" {
 			return http.StatusCreated
 		}
-		return http.StatusBadGateway // the platform's answer if the handler throws after its side effect
+		// the platform's answer if the handler throws after its side effect
+		return http.StatusBadGateway
 	})
 	p, c := startProxy(t, harness.Config{UpstreamURL: "http://" + s.addr, Routes: `  - {name: function, path: "/{$}"}`}, "/")
 	c.Send(t, 2)

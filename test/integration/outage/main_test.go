@@ -14,7 +14,8 @@ const patient = "5m"
 // healthPath lets no trial request through.
 const healthPath = "health_path: /health"
 
-// startProxy starts a proxy, and returns a client that sends its operations to the given path. The default store is in memory.
+// startProxy starts a proxy, and returns a client that sends its operations to the given path. The
+// default store is in memory.
 func startProxy(t *testing.T, c harness.Config, path string) (*harness.Proxy, *Client) {
 	t.Helper()
 	if c.Store.Kind == "" {

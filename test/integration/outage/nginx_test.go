@@ -31,7 +31,8 @@ func startNginx(t *testing.T, backend string) (url string, log fmt.Stringer) {
 	return "http://" + addr, startNginxAt(t, addr, "proxy_pass http://"+backend).Log
 }
 
-// startNginxAt starts an nginx that serves the subdomains of shop.example with the given directives.
+// startNginxAt starts an nginx that serves the subdomains of shop.example with the given
+// directives.
 func startNginxAt(t *testing.T, addr, directives string) *testenv.Process {
 	t.Helper()
 	return startNginxWith(t, addr, "", directives)
@@ -47,7 +48,8 @@ func startNginxWith(t *testing.T, addr, httpDirectives, directives string) *test
 	return testenv.StartProcess(t, cmd, testenv.Listens(addr))
 }
 
-// The first failure must protect the other subdomains, so that each needn't lose an operation of its own.
+// The first failure must protect the other subdomains, so that each needn't lose an operation of
+// its own.
 func TestRestartWithManySubdomains(t *testing.T) {
 	t.Parallel()
 	const subdomains = 50
@@ -62,11 +64,13 @@ func TestRestartWithManySubdomains(t *testing.T) {
 	s.stop()
 	c.SendDuringOutage(t, subdomains)
 	s.start(t)
-	// Usually one fails. A key waits only 100 ms for its host's first probe, which a busy machine can exceed.
+	// Usually one fails. A key waits only 100 ms for its host's first probe, which a busy machine
+	// can exceed.
 	c.WantFailedAtMost(t, subdomains/3, s.executions)
 }
 
-// startPause runs "idemproxy pause" with a command that lasts until endCommand is called. The pause must succeed.
+// startPause runs "idemproxy pause" with a command that lasts until endCommand is called. The pause
+// must succeed.
 func startPause(t *testing.T, p *harness.Proxy) (endCommand func()) {
 	t.Helper()
 	if runtime.GOOS != "linux" {

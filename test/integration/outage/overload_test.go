@@ -23,7 +23,8 @@ func fromGuide(t *testing.T, start string) string {
 	return excerpt(t, "docs/guides/overload.md", start, "\n```")
 }
 
-// releaseSetups returns the setups for an error that did nothing, and that carries the guide's mark.
+// releaseSetups returns the setups for an error that did nothing, and that carries the guide's
+// mark.
 func releaseSetups(t *testing.T) []setup {
 	t.Helper()
 	return []setup{
@@ -72,7 +73,8 @@ func TestNginxLimits(t *testing.T) {
 	}
 }
 
-// The backend fails after it has executed a PUT. If nginx then tries the backup, that connection is refused.
+// The backend fails after it has executed a PUT. If nginx then tries the backup, that connection is
+// refused.
 func TestNginxDoesNotMarkExecutedRequest(t *testing.T) {
 	t.Parallel()
 	for name, failure := range map[string]harness.Handler{"crash": harness.DropConnection(), "own 503": harness.Text(503, "failed")} {

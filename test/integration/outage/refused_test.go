@@ -13,8 +13,8 @@ import (
 
 // This file tests that operations which arrive while the upstream refuses connections are not lost.
 
-// startRefused performs one operation, and calls stop to close the upstream's port at addr. It then begins 40 operations,
-// and returns when they are waiting in the proxy.
+// startRefused performs one operation, and calls stop to close the upstream's port at addr. It then
+// begins 40 operations, and returns when they are waiting in the proxy.
 func startRefused(t *testing.T, p *harness.Proxy, c *Client, addr string, stop func()) {
 	t.Helper()
 	const operations = 40
@@ -24,13 +24,15 @@ func startRefused(t *testing.T, p *harness.Proxy, c *Client, addr string, stop f
 	harness.Eventually(t, "the upstream's port to close", func() bool { return testenv.Dial(addr) != nil })
 	c.Start(t, operations)
 	p.AwaitInFlight(t, operations)
-	// The gauge leaves out requests that hold a claim. If there are any, the test continues in order to count the losses.
+	// The gauge leaves out requests that hold a claim. If there are any, the test continues in
+	// order to count the losses.
 	if !testenv.Poll(harness.Timeout/3, func() bool { return c.waiting() == operations }) {
 		t.Logf("only %d of %d requests are waiting without a claim", c.waiting(), operations)
 	}
 }
 
-// When nginx and gunicorn restart together, as in one container, nginx listens first and answers 502.
+// When nginx and gunicorn restart together, as in one container, nginx listens first and
+// answers 502.
 func TestGatewayRestartsWithService(t *testing.T) {
 	t.Parallel()
 	s, addr := startShop(t), testenv.FreeAddr()
@@ -66,7 +68,8 @@ func TestServiceStartsWithErrors(t *testing.T) {
 	}
 }
 
-// If a waiting request held a claim, the crash would leave an unknown outcome, and no retry could run the operation.
+// If a waiting request held a claim, the crash would leave an unknown outcome, and no retry could
+// run the operation.
 func TestProxyKilledWhileRequestsWait(t *testing.T) {
 	t.Parallel()
 	s := startService(t, created)

@@ -8,8 +8,9 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// repeat causes a fault that does harm only if the proxy happens to reuse a connection. If the setup expects harm, repeat
-// continues until a request has failed, and checks the advice in the log.
+// repeat causes a fault that does harm only if the proxy happens to reuse a connection. If the
+// setup expects harm, repeat continues until a request has failed, and checks the advice in the
+// log.
 func (c *customers) repeat(t *testing.T, fault func()) {
 	t.Helper()
 	if c.want == (harm{}) {
@@ -35,7 +36,8 @@ func (c *customers) warmUp() {
 	}
 }
 
-// FastAPI closes a connection when a background task fails, even if the next payment is running on it.
+// FastAPI closes a connection when a background task fails, even if the next payment is running on
+// it.
 func TestFailingBackgroundTask(t *testing.T) {
 	t.Parallel()
 	const webhook = "preset: webhook, key_from: [{form: item}]"

@@ -9,7 +9,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// A service is a restartable server that runs one handler for every method and path, and records each execution.
+// A service is a restartable server that runs one handler for every method and path, and records
+// each execution.
 type service struct {
 	addr   string
 	status func(item string) int

@@ -40,8 +40,8 @@ func TestPgBouncerPauseFailsNothing(t *testing.T) {
 	})
 }
 
-// Each waiting request holds two of nginx's connections. With the proxy's default settings, 100 new keys a second would
-// need more than there are.
+// Each waiting request holds two of nginx's connections. With the proxy's default settings, 100 new
+// keys a second would need more than there are.
 func TestStoreOutageSparesUnguardedRequests(t *testing.T) {
 	t.Parallel()
 	const outage, keysPerSecond = time.Minute, 100

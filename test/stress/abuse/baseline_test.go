@@ -15,8 +15,8 @@ func TestNoAttack(t *testing.T) {
 	scenario{Description: "No attack"}.run(t, func(*harness.Proxy) {})
 }
 
-// TestLoadBalancerIsNotThrottled sends ordinary traffic through a single HTTP/2 connection. Each round
-// has 200 concurrent requests, which the upstream holds until all of them have arrived.
+// TestLoadBalancerIsNotThrottled sends ordinary traffic through a single HTTP/2 connection. Each
+// round has 200 concurrent requests, which the upstream holds until all of them have arrived.
 func TestLoadBalancerIsNotThrottled(t *testing.T) {
 	const rounds, streams = 10, 200
 	var arrived atomic.Int64

@@ -87,8 +87,8 @@ func capacityUpstream(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(capacityBody[:size])
 }
 
-// writeStoreFile returns a file store with n keys that expire at the given
-// time. The file takes about 150 bytes per key. Its IDs are internal, so the proxy never parses the data.
+// writeStoreFile returns a file store with n keys that expire at the given time. The file takes
+// about 150 bytes per key. Its IDs are internal, so the proxy never parses the data.
 func writeStoreFile(t *testing.T, n int, expiry time.Time) harness.Store {
 	path := filepath.Join(t.TempDir(), "idemproxy.db")
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{NoSync: true, NoFreelistSync: true})
@@ -226,8 +226,8 @@ func TestKeyFloodWithoutRemedy(t *testing.T) {
 	}, "max_bytes", func(p *harness.Proxy) { fillWithMissingPath(t, p) })
 }
 
-// documentedRemedy returns the routes that follow the given text in docs/operations/stores.md, without the route
-// that every scenario has.
+// documentedRemedy returns the routes that follow the given text in docs/operations/stores.md,
+// without the route that every scenario has.
 func documentedRemedy(t *testing.T, text string) string {
 	page, err := os.ReadFile("../../../docs/operations/stores.md")
 	_, rest, found := strings.Cut(string(page), "**"+text)
@@ -239,7 +239,8 @@ func documentedRemedy(t *testing.T, text string) string {
 	return strings.TrimPrefix(routes, harness.PaymentsRoute+"\n")
 }
 
-// floodPerClient is how many requests each of 16 clients sends. Without a remedy, they fill the store.
+// floodPerClient is how many requests each of 16 clients sends. Without a remedy, they fill the
+// store.
 const floodPerClient = 600
 
 func TestKeyFloodWithRemedy(t *testing.T) {

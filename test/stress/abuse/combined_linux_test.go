@@ -10,8 +10,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestAllBudgetsAtOnce fills every memory budget. Clients and bodies share some memory, so it tries both
-// orders. The proxy cannot reclaim the memory of the WebSockets and the store.
+// TestAllBudgetsAtOnce fills every memory budget. Clients and bodies share some memory, so it tries
+// both orders. The proxy cannot reclaim the memory of the WebSockets and the store.
 func TestAllBudgetsAtOnce(t *testing.T) {
 	upstream := func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/chat" {
@@ -32,7 +32,8 @@ func TestAllBudgetsAtOnce(t *testing.T) {
 			scenario{
 				Description: "In " + formatSize(c.memory) + ", the memory store is filled to 90%, followed by " + order + ", then stalled headers",
 				Config:      harness.Config{Routes: "  - {name: large, path: /large}"}, Upstream: upstream, Memory: c.memory,
-				PeakPercent: 98, // in 128 MiB, the peak is between 112 and 121 MiB on a busy machine
+				// in 128 MiB, the peak is between 112 and 121 MiB on a busy machine
+				PeakPercent: 98,
 			}.run(t, func(p *harness.Proxy) {
 				postKeys(t, "http://"+p.Addr+"/large", "", 1, 32*c.memory/smallContainer, 0)
 				stallBodies := func() {

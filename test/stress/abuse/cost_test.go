@@ -39,7 +39,8 @@ func TestCostlyRouting(t *testing.T) {
 	}.run(t, func(p *harness.Proxy) { repeatCostly(t, p, 8, req) })
 }
 
-// TestGzipBombs sends bodies that are large enough to be expanded up to the webhook preset's 10 MiB.
+// TestGzipBombs sends bodies that are large enough to be expanded up to the webhook preset's 10
+// MiB.
 func TestGzipBombs(t *testing.T) {
 	for _, c := range []struct{ name, what, filler string }{
 		{"oversized", "60 MB", `"` + strings.Repeat("a", 60e6) + `"`},

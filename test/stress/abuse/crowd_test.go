@@ -98,9 +98,10 @@ var (
 
 // A crowd is a set of well-behaved clients that mostly wait, together with their upstream.
 type crowd struct {
-	t        *testing.T
-	event    chan struct{} // closed to answer the long polls and end the streams
-	polls    sync.Map      // target of a long poll to a channel that is closed when it reaches the upstream
+	t     *testing.T
+	event chan struct{} // closed to answer the long polls and end the streams
+	// target of a long poll to a channel that is closed when it reaches the upstream
+	polls    sync.Map
 	lastPoll atomic.Int64
 	full     atomic.Bool // the proxy has rejected a client or closed an idle connection
 

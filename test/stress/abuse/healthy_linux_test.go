@@ -64,7 +64,8 @@ func (c capacityTest) run(t *testing.T, memory int, config harness.Config) strin
 		t.Fatalf("ulimit -Hn allows only %d of %d clients; raise it to 20000 or more", most, minimum)
 	}
 	if most < minimum {
-		// Test the same number of clients per byte. That is no easier, because the fixed costs stay the same.
+		// Test the same number of clients per byte. That is no easier, because the fixed costs stay
+		// the same.
 		memory, minimum = memory/minimum*most, most
 		t.Logf("ulimit -Hn allows only %d of %d clients, so the container has only %d MiB", most, c.minimum, memory/harness.MiB)
 	}

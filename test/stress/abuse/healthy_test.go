@@ -14,7 +14,8 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// runHealthy measures legitimate load, during which no payment may fail, and records it in its table.
+// runHealthy measures legitimate load, during which no payment may fail, and records it in its
+// table.
 func (s scenario) runHealthy(t *testing.T, load func(*harness.Proxy)) {
 	t.Helper()
 	r := s.measure(t, load)
@@ -112,7 +113,8 @@ func TestHealthyDownloads(t *testing.T) {
 		if n := clients.fill(p, clients.download, downloads); n < downloads {
 			t.Errorf("%d downloads were admitted, want %d", n, downloads)
 		}
-		time.Sleep(2 * time.Second) // long enough for a download to be mistaken for a stalled client
+		// long enough for a download to be mistaken for a stalled client
+		time.Sleep(2 * time.Second)
 		clients.browse(p, 1000, 1)
 		if clients.fill(p, clients.webSocket, 3000); !clients.full.Load() {
 			t.Error("the memory never ran out")
@@ -181,7 +183,8 @@ func TestHealthyGRPCStreams(t *testing.T) {
 					clients.checks = append(clients.checks, check)
 				}
 			}
-			time.Sleep(300 * time.Millisecond) // so that earlier streams have long been silent when later ones arrive
+			// so that earlier streams have long been silent when later ones arrive
+			time.Sleep(300 * time.Millisecond)
 		}
 		opened.wantNone(t, "new streams")
 	})
@@ -202,7 +205,8 @@ func TestHealthyRequestsBesideWaitingClients(t *testing.T) {
 	})
 }
 
-// TestHealthyUploadBesideIdleConnections checks that idle connections return the memory that they borrow.
+// TestHealthyUploadBesideIdleConnections checks that idle connections return the memory that they
+// borrow.
 func TestHealthyUploadBesideIdleConnections(t *testing.T) {
 	clients := newCrowd(t)
 	scenario{
@@ -214,7 +218,8 @@ func TestHealthyUploadBesideIdleConnections(t *testing.T) {
 		},
 	}.runHealthy(t, func(p *harness.Proxy) {
 		clients.fill(p, clients.idleConnection, 1600)
-		time.Sleep(1200 * time.Millisecond) // a connection is closed only after it has been idle for a second
+		// a connection is closed only after it has been idle for a second
+		time.Sleep(1200 * time.Millisecond)
 		if res := p.Send(t, harness.Request{Target: "/upload", Key: harness.NewKey(), Body: strings.Repeat("x", 14<<20)}); res.Status != http.StatusOK {
 			t.Errorf("got status %d, want 200", res.Status)
 		}

@@ -5,7 +5,8 @@
 // The tests named TestHealthy check the other side: that the proxy's defenses leave heavy,
 // legitimate traffic alone.
 //
-// Run the tests with `make test SUITE=abuse`. They run one at a time, so that each is measured alone.
+// Run the tests with `make test SUITE=abuse`. They run one at a time, so that each is measured
+// alone.
 package abuse
 
 import (
@@ -48,18 +49,22 @@ type scenario struct {
 	// Config overrides the default configuration, which has the memory store and a route for /pay.
 	// Routes are added to that route. UpstreamURL is set only by Front.
 	Config harness.Config
-	// Upstream handles the requests other than the well-behaved client's payments and the proxy's probes.
+	// Upstream handles the requests other than the well-behaved client's payments and the proxy's
+	// probes.
 	Upstream http.HandlerFunc
 	// H2C makes the proxy use HTTP/2 to the upstream.
 	H2C bool
 	// CA, if set, makes the proxy and the paying clients use TLS.
 	CA *harness.CA
-	// Front, if set, starts a server in front of the upstream at addr, and returns that server's URL.
+	// Front, if set, starts a server in front of the upstream at addr, and returns that server's
+	// URL.
 	Front func(addr string) string
 	// MayReject allows the proxy to reject payments with a retryable error during the attack.
-	// Otherwise, 99% of their first attempts must succeed, not counting one connection error per client.
+	// Otherwise, 99% of their first attempts must succeed, not counting one connection error per
+	// client.
 	MayReject bool
-	// Finish, if set, is called after the payments that follow the load, while the clients keep paying.
+	// Finish, if set, is called after the payments that follow the load, while the clients keep
+	// paying.
 	Finish func()
 }
 
@@ -79,9 +84,9 @@ func (s scenario) run(t *testing.T, attack func(*harness.Proxy)) {
 	attackTable.writeRow(t, s.Description, fmt.Sprintf("%d MiB | %.1f%%", r.peak/harness.MiB, r.success()))
 }
 
-// measure starts a proxy and the paying clients, and calls load. The clients make more payments after
-// load has returned, so it can leave its connections open until the test ends. The test fails if
-// the proxy uses more than PeakPercent of its container.
+// measure starts a proxy and the paying clients, and calls load. The clients make more payments
+// after load has returned, so it can leave its connections open until the test ends. The test fails
+// if the proxy uses more than PeakPercent of its container.
 func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
 	t.Helper()
 	memory := cmp.Or(s.Memory, smallContainer)
@@ -183,8 +188,8 @@ func (a *application) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusCreated)
 }
 
-// A payer is the well-behaved client. It makes payments over HTTP/1.1 and HTTP/2, on both keep-alive
-// and new connections, and retries each until it succeeds.
+// A payer is the well-behaved client. It makes payments over HTTP/1.1 and HTTP/2, on both
+// keep-alive and new connections, and retries each until it succeeds.
 type payer struct {
 	t                 *testing.T
 	url               string
@@ -192,10 +197,10 @@ type payer struct {
 	completed, failed atomic.Int64
 	firstFailure      atomic.Value
 	stop              func() (attempts, failed int64)
-	// excused counts the clients that recovered from a connection error with one retry. Such errors are
-	// expected in a flood: a proxy that is too busy to read for 100 ms mistakes its clients for idle.
-	// Timeouts and repeated failures are not excused, because a client retries until it succeeds, so even
-	// a long outage shows as only one failure per client.
+	// excused counts the clients that recovered from a connection error with one retry. Such errors
+	// are expected in a flood: a proxy that is too busy to read for 100 ms mistakes its clients for
+	// idle. Timeouts and repeated failures are not excused, because a client retries until it
+	// succeeds, so even a long outage shows as only one failure per client.
 	excused atomic.Int64
 }
 
@@ -285,7 +290,8 @@ func (p *payer) send(client *http.Client, key string) (status int, detail string
 	return res.StatusCode, string(body)
 }
 
-// A table is a generated Markdown table, which is followed by a paragraph that names the version, and the comment end.
+// A table is a generated Markdown table, which is followed by a paragraph that names the version,
+// and the comment end.
 type table struct{ file, end string }
 
 var (
@@ -297,7 +303,8 @@ var (
 // sourceVersion is read once, so that a commit during the run doesn't change it.
 var sourceVersion = sync.OnceValues(testenv.SourceVersion)
 
-// writeRow adds or replaces the row that starts with description, if the test has passed with -write.
+// writeRow adds or replaces the row that starts with description, if the test has passed with
+// -write.
 func (tb table) writeRow(t *testing.T, description, figures string) {
 	t.Helper()
 	if !*write || t.Failed() {

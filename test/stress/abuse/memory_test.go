@@ -74,7 +74,8 @@ func (c *rawHTTP2) post(path string, end bool, fields ...hpack.HeaderField) {
 	_ = c.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: c.stream, BlockFragment: c.block.Bytes(), EndStream: end, EndHeaders: true})
 }
 
-// awaitPlateau waits until the proxy's memory has stopped growing, which means that it has taken in the attack.
+// awaitPlateau waits until the proxy's memory has stopped growing, which means that it has taken in
+// the attack.
 func awaitPlateau(t *testing.T, p *harness.Proxy) {
 	t.Helper()
 	for last, i := 0, 0; i < 10; i++ {
@@ -133,7 +134,8 @@ func TestZeroWindowOnManyConnections(t *testing.T) {
 			scenario{
 				Description: "40 HTTP/2 connections with a zero window request 2,000 responses of 200 kB from " + path,
 				Config:      redisConfig(t, ""), Upstream: respondChunked(200_000, new(atomic.Int64)),
-				MayReject: path == "/pay", // valid guarded requests compete with the payments for capacity
+				// valid guarded requests compete with the payments for capacity
+				MayReject: path == "/pay",
 			}.run(t, func(p *harness.Proxy) {
 				for range 40 {
 					c := dialZeroWindow(t, p)

@@ -46,7 +46,8 @@ func TestUnreadCopiedReplays(t *testing.T) {
 		"postgres": harness.PostgresStore,
 	}
 	random := harness.RandomBody(1, len(compressibleBody))
-	partly := slices.Concat(random[:60_000], compressibleBody[60_000:]) // compresses to just under the limit of 64 KiB
+	// compresses to just under the limit of 64 KiB
+	partly := slices.Concat(random[:60_000], compressibleBody[60_000:])
 	for _, c := range []struct {
 		store, response string
 		body            []byte
@@ -60,7 +61,8 @@ func TestUnreadCopiedReplays(t *testing.T) {
 		{store: "file", response: "an incompressible 1 MB", body: random},
 		{store: "file", response: "an encrypted 1 MB", body: random, encrypted: true},
 		{store: "redis", response: "an encrypted 1 MB", body: random, encrypted: true},
-		// The peak is higher, because the proxy reads up to 128 Redis replies in a batch without checking its memory.
+		// The peak is higher, because the proxy reads up to 128 Redis replies in a batch without
+		// checking its memory.
 		{store: "redis", response: "a partly compressible 1 MB", body: partly, peakPercent: 98},
 		{store: "postgres", response: "an encrypted 1 MB", body: random, encrypted: true},
 		{store: "postgres", response: "a partly compressible 1 MB", body: partly},
@@ -86,7 +88,8 @@ func TestUnreadCopiedReplays(t *testing.T) {
 	}
 }
 
-// A nearly full memory store leaves little free memory, so the garbage collector runs constantly during the flood.
+// A nearly full memory store leaves little free memory, so the garbage collector runs constantly
+// during the flood.
 func TestReplayFloodBesideFullStore(t *testing.T) {
 	scenario{
 		Description: "200 clients request the replay of a compressible 1 MB response 15 times each, beside 27 MB in the memory store",

@@ -52,7 +52,8 @@ func TestUpgradeWithBody(t *testing.T) {
 	attackers.Wait()
 }
 
-// TestLargeClientHellos holds TLS WebSockets whose handshakes and records were as large as possible.
+// TestLargeClientHellos holds TLS WebSockets whose handshakes and records were as large as
+// possible.
 func TestLargeClientHellos(t *testing.T) {
 	ca := harness.NewCA(t)
 	protocols := []string{"http/1.1"}

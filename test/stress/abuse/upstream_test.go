@@ -109,8 +109,8 @@ func TestUnreadResponsesFromHTTP2Upstream(t *testing.T) {
 	})
 }
 
-// TestRequestsThatCloseNginxConnections sends requests that nginx answers by closing the connection or
-// resetting the stream. nginx also closes every connection after 20 requests.
+// TestRequestsThatCloseNginxConnections sends requests that nginx answers by closing the connection
+// or resetting the stream. nginx also closes every connection after 20 requests.
 func TestRequestsThatCloseNginxConnections(t *testing.T) {
 	triggers := []func(*http.Request){
 		func(r *http.Request) { r.Header.Set("Cookie", strings.Repeat("c", 20_000)) },

@@ -26,7 +26,8 @@ type execution struct {
 	stage        string
 }
 
-// newExecution describes a request that has just arrived. Its key is -1 if no client of the workload sent it.
+// newExecution describes a request that has just arrived. Its key is -1 if no client of the
+// workload sent it.
 func newExecution(r *http.Request, stage string) execution {
 	key, err := strconv.Atoi(r.Header.Get("X-Key"))
 	if err != nil {
@@ -74,18 +75,21 @@ type result struct {
 	options
 	took                           time.Duration
 	keyCount, requests, faultCount int
-	rejected                       int            // keys that are left unknown, for an operator to resolve
-	chains                         int            // redirect chains that were replayed to their end
-	repeated                       int            // fingerprint keys that executed more than once
-	ownRetries                     int            // requests that the proxy recovered by its own retry
-	injected                       map[string]int // injected faults, by name
-	stages                         map[string]int // failures that originated in the upstream, by stage
-	found                          [anomalyCount]int
-	reconciliation                 reconciliation
-	resending                      resending
-	reattaching                    reattaching
-	index                          *indexCheck // nil if the store has no index
-	saved                          int         // number of histories saved
+	// keys that are left unknown, for an operator to resolve
+	rejected int
+	chains   int // redirect chains that were replayed to their end
+	repeated int // fingerprint keys that executed more than once
+	// requests that the proxy recovered by its own retry
+	ownRetries int
+	injected   map[string]int // injected faults, by name
+	// failures that originated in the upstream, by stage
+	stages         map[string]int
+	found          [anomalyCount]int
+	reconciliation reconciliation
+	resending      resending
+	reattaching    reattaching
+	index          *indexCheck // nil if the store has no index
+	saved          int         // number of histories saved
 }
 
 // check verifies the history of every key and saves a sample of the failing histories.
@@ -151,8 +155,8 @@ func count(n *int, condition bool) {
 	}
 }
 
-// tally counts a key by its final state. It reports whether the history is among the first ten of its kind
-// in which a reconciling or resending route failed to resolve a key.
+// tally counts a key by its final state. It reports whether the history is among the first ten of
+// its kind in which a reconciling or resending route failed to resolve a key.
 func (v *result) tally(h *history) (keep bool) {
 	v.keyCount++
 	v.requests += len(h.attempts)
@@ -189,7 +193,8 @@ func (v *result) add(key int, h *history) error {
 	text := fmt.Appendf(nil, "key %d, from %v: %q\n%v", key, time.Unix(0, h.attempts[0].begin).UTC(), anomalies, h)
 	err := os.WriteFile(name+".txt", text, 0o600)
 	if h.fingerprint || h.reconciles || h.resends {
-		return err // skip the visualization, because the model doesn't support keys that become free again
+		// skip the visualization, because the model doesn't support keys that become free again
+		return err
 	}
 	for i, hop := range h.hops() {
 		_, info := porcupine.CheckOperationsVerbose(model(), hop.operations(), time.Minute)

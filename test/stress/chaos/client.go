@@ -163,7 +163,8 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 	}
 }
 
-// persists reports whether a client retries after the attempt a, even if it would otherwise give up.
+// persists reports whether a client retries after the attempt a, even if it would otherwise give
+// up.
 func (op operation) persists(a attempt, try int) bool {
 	if op.patient {
 		return !a.final()
@@ -204,7 +205,8 @@ func (c *clients) request(ctx context.Context, a attempt) *http.Request {
 		req.Header.Set("Idempotency-Key", strconv.Itoa(shared))
 	}
 	req.Header.Set("X-Account", strconv.Itoa(account))
-	req.Header.Set("X-Key", strconv.Itoa(a.key)) // X-Key and X-Attempt are for the upstream's log; X-Key is also the reference
+	// X-Key and X-Attempt are for the upstream's log; X-Key is also the reference
+	req.Header.Set("X-Key", strconv.Itoa(a.key))
 	req.Header.Set("X-Attempt", strconv.Itoa(a.number))
 	req.Header.Set("X-Slow", strconv.FormatBool(a.slow))
 	return req
@@ -224,13 +226,15 @@ func (c *clients) exchange(req *http.Request, a *attempt) {
 	a.status, a.replay = res.StatusCode, res.Header.Get("X-Idempotent-Replay") == "true"
 	if res.Header.Get("Content-Type") == "application/problem+json" {
 		var problem struct{ Code string }
-		_ = json.Unmarshal(body, &problem) // on error, the code stays empty, which the checker treats as unexpected
+		// on error, the code stays empty, which the checker treats as unexpected
+		_ = json.Unmarshal(body, &problem)
 		a.code = problem.Code
 	} else {
 		a.digest, a.header = digest(res.StatusCode, res.Header.Get("X-Execution"), body), headerDigest(res.Header)
 	}
 	if a.reconciled = res.Header.Get("X-Idempotent-Reconciled") == "true"; a.reconciled {
-		_ = json.Unmarshal(body, &a.item) // on error, the item names no execution, which the checker reports
+		// on error, the item names no execution, which the checker reports
+		_ = json.Unmarshal(body, &a.item)
 	}
 	a.shouldRetry = res.Header.Get("X-Should-Retry") == "true"
 	ms, _ := strconv.Atoi(res.Header.Get("Retry-After-Ms"))

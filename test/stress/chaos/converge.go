@@ -17,8 +17,8 @@ const (
 	// extra attempts are needed because a key's first execution may have just started.
 	convergeAttempts = 20
 	convergeClients  = 64
-	// lookupRounds is how often a reconciling key is retried while it remains unknown. One lookup in
-	// seven fails, so an executed key is missed about once in 100,000 times.
+	// lookupRounds is how often a reconciling key is retried while it remains unknown. One lookup
+	// in seven fails, so an executed key is missed about once in 100,000 times.
 	lookupRounds = 6
 )
 

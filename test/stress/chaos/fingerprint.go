@@ -10,7 +10,8 @@ const (
 	// fingerprintHold is how long a fingerprint key is protected from another execution if no
 	// client saw its response.
 	fingerprintHold = 10 * time.Minute
-	// disconnectMargin is how long a running proxy may take to notice that a client has disconnected.
+	// disconnectMargin is how long a running proxy may take to notice that a client has
+	// disconnected.
 	disconnectMargin = 750 * time.Millisecond
 	// clockMargin allows for stores that round expiry times or cache their clock.
 	clockMargin = 50 * time.Millisecond

@@ -15,11 +15,13 @@ import (
 	"time"
 )
 
-// stageNoBackend is the stage of a request that the gateway could not forward because the upstream was down.
+// stageNoBackend is the stage of a request that the gateway could not forward because the upstream
+// was down.
 const stageNoBackend = "gateway-returned-502-before-executing"
 
-// A gateway is a reverse proxy in front of the upstream, like nginx. It always accepts connections, and responds
-// with 502 if the upstream is down or drops the connection. It never resends a request that has a body.
+// A gateway is a reverse proxy in front of the upstream, like nginx. It always accepts connections,
+// and responds with 502 if the upstream is down or drops the connection. It never resends a request
+// that has a body.
 type gateway struct {
 	addr      string
 	server    *http.Server
@@ -59,7 +61,8 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	// The context must be cancelable, or ReverseProxy would cancel the request itself after a disconnect.
+	// The context must be cancelable, or ReverseProxy would cancel the request itself after a
+	// disconnect.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()
 	r = r.WithContext(ctx)

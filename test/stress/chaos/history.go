@@ -105,8 +105,9 @@ func (h *history) changed() bool {
 	})
 }
 
-// unavailable reports whether an attempt got an expected 503 that any key can get: the store was down, or the
-// request was still queued when its instance shut down. Nothing else in these tests should cause "overloaded".
+// unavailable reports whether an attempt got an expected 503 that any key can get: the store was
+// down, or the request was still queued when its instance shut down. Nothing else in these tests
+// should cause "overloaded".
 func (h *history) unavailable(a attempt) bool {
 	if a.code != "overloaded" {
 		return a.code == "store_unavailable"
@@ -152,8 +153,9 @@ func (h *history) mayHaveStalled(a attempt) bool {
 	return stream && (a.status == 0 || time.Duration(a.end-a.begin) >= responseTimeout)
 }
 
-// mayBeReopened reports whether the key may have changed from response_not_stored to outcome_unknown. The proxy
-// stops recording a stalled stream, and marks the outcome as unknown if it later cuts that stream off.
+// mayBeReopened reports whether the key may have changed from response_not_stored to
+// outcome_unknown. The proxy stops recording a stalled stream, and marks the outcome as unknown if
+// it later cuts that stream off.
 func (h *history) mayBeReopened() bool {
 	return h.last().code == "outcome_unknown" && slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.status == 0 && h.mayHaveStalled(a) })
 }
@@ -168,8 +170,8 @@ func (h *history) recordedBeforeDelivery(a attempt) bool {
 	return fast && a.delivered() && !cutOff(h.events, a)
 }
 
-// undisturbed reports whether an attempt was so fast, and so far from any store fault, that its store writes
-// must have succeeded.
+// undisturbed reports whether an attempt was so fast, and so far from any store fault, that its
+// store writes must have succeeded.
 func (h *history) undisturbed(a attempt) bool {
 	return time.Duration(a.end-a.begin) < storeTimeout/2 && !cutOff(h.events, a)
 }
@@ -179,8 +181,8 @@ func (h *history) forwarded(a attempt) bool {
 	return slices.ContainsFunc(h.executions, func(e execution) bool { return e.attempt == a.number })
 }
 
-// forwardedAfterUnknown reports whether an attempt was forwarded that began after another attempt had ended
-// with an unknown outcome.
+// forwardedAfterUnknown reports whether an attempt was forwarded that began after another attempt
+// had ended with an unknown outcome.
 func (h *history) forwardedAfterUnknown() bool {
 	return slices.ContainsFunc(h.attempts, func(a attempt) bool {
 		return a.unknown() && slices.ContainsFunc(h.attempts, func(b attempt) bool { return b.hop == a.hop && b.begin > a.end && h.forwarded(b) })

@@ -13,8 +13,9 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// An index that a scan has just rebuilt always agrees with another scan. To learn the index's age, the run adds a
-// stamp to it: a member that the proxy ignores, and that disappears when the index is deleted.
+// An index that a scan has just rebuilt always agrees with another scan. To learn the index's age,
+// the run adds a stamp to it: a member that the proxy ignores, and that disappears when the index
+// is deleted.
 const (
 	keyPrefix   = "idem:"
 	indexKey    = keyPrefix + ".unfinished"
@@ -49,7 +50,8 @@ func (c *indexCheck) String() string {
 	return fmt.Sprintf("the index has all %d unfinished keys of a full scan, and was maintained for %d of %d keys", c.unfinished, c.maintained, c.keys)
 }
 
-// indexFailed reports whether the index hides a key, or was lost by a store that should keep its data.
+// indexFailed reports whether the index hides a key, or was lost by a store that should keep its
+// data.
 func (v *result) indexFailed() bool {
 	return v.index != nil && (len(v.index.hidden) > 0 || !v.index.conclusive() && !v.forgets)
 }
@@ -65,7 +67,8 @@ func (r *run) dialMaster() (*goredis.Client, error) {
 	if r.multiServer() {
 		master, _, _ = roles(r.servers)
 	}
-	if err := testenv.Dial(master.addr); err != nil { // dial first, because go-redis would log its dial errors
+	// dial first, because go-redis would log its dial errors
+	if err := testenv.Dial(master.addr); err != nil {
 		return nil, err
 	}
 	return goredis.NewClient(&goredis.Options{Addr: master.addr, Protocol: 2, MaxRetries: -1}), nil
@@ -105,10 +108,11 @@ func (r *run) checkIndex(ctx context.Context, keys int) (c *indexCheck, err erro
 	return c, err
 }
 
-// compareIndex reads Redis directly, and shares no code with the proxy. It accepts surplus members, which a
-// listing prunes.
+// compareIndex reads Redis directly, and shares no code with the proxy. It accepts surplus members,
+// which a listing prunes.
 func compareIndex(ctx context.Context, client *goredis.Client, keys int) (*indexCheck, error) {
-	all, err := client.Keys(ctx, keyPrefix+"[^.]"+strings.Repeat("?", 42)).Result() // an operation's ID has 43 characters
+	// an operation's ID has 43 characters
+	all, err := client.Keys(ctx, keyPrefix+"[^.]"+strings.Repeat("?", 42)).Result()
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +133,8 @@ func compareIndex(ctx context.Context, client *goredis.Client, keys int) (*index
 	return c, err
 }
 
-// addPage compares keys with the index in one transaction, because the instances may still be writing.
+// addPage compares keys with the index in one transaction, because the instances may still be
+// writing.
 func (c *indexCheck) addPage(ctx context.Context, client *goredis.Client, keys []string) error {
 	tx := client.TxPipeline()
 	complete := tx.SIsMember(ctx, indexKey, ".complete")

@@ -16,9 +16,10 @@ import (
 // These proxy settings are much shorter than the defaults, so that timeouts and expirations happen
 // often.
 const (
-	lease             = 1500 * time.Millisecond
-	storeTimeout      = time.Second
-	outageTimeout     = 2500 * time.Millisecond // above storeTimeout, so that a claim that times out is repeated
+	lease        = 1500 * time.Millisecond
+	storeTimeout = time.Second
+	// above storeTimeout, so that a claim that times out is repeated
+	outageTimeout     = 2500 * time.Millisecond
 	responseTimeout   = 3 * time.Second
 	fingerprintWindow = 2 * time.Second
 )

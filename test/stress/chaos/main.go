@@ -1,6 +1,7 @@
 // Command chaos runs real idemproxy instances against real stores, injects faults, and then checks
 // what the clients and the upstream observed. It fails if a key was executed twice, a response
-// changed, a key stayed rejected, or a response was lost. See test/stress/chaos/README.md for details.
+// changed, a key stayed rejected, or a response was lost. See test/stress/chaos/README.md for
+// details.
 //
 // A run has three phases. First, clients send operations while the nemesis injects faults. Next,
 // all faults are repaired, and each key is retried until it reaches a final state. Finally, the
@@ -99,8 +100,8 @@ func command(ctx context.Context, args []string) error {
 	return o.runAll(ctx, stores, *write)
 }
 
-// storagesNamed returns the store configurations named in a comma-separated list. The list "all" selects
-// every configuration, and "safe" those that guarantee at-most-once execution.
+// storagesNamed returns the store configurations named in a comma-separated list. The list "all"
+// selects every configuration, and "safe" those that guarantee at-most-once execution.
 func storagesNamed(list string) (named []storage, err error) {
 	all := storages()
 	switch list {

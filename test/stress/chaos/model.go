@@ -70,7 +70,8 @@ func (h *history) operations() (all []porcupine.Operation) {
 			if h.recordedBeforeDelivery(a) {
 				add(stepRecorded, e.at, a.end)
 			} else if !a.unknown() {
-				add(stepRecorded, e.at, h.last().end+1) // the response may be recorded at any later time, even after the last attempt
+				// the response may be recorded at any later time, even after the last attempt
+				add(stepRecorded, e.at, h.last().end+1)
 			}
 		}
 		switch {

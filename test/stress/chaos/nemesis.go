@@ -46,7 +46,8 @@ func (n *nemesis) injectEach(ctx context.Context, faults []fault, rng *rand.Rand
 			}
 			instance := rng.IntN(len(n.instances))
 			if faults[i].effect == stopsInstance && len(n.instances) > 1 {
-				instance = 1 + rng.IntN(len(n.instances)-1) // instance 0 never exits, so it must never lose a response
+				// instance 0 never exits, so it must never lose a response
+				instance = 1 + rng.IntN(len(n.instances)-1)
 			}
 			if !n.apply(ctx, faults[i], instance, rng) {
 				return
@@ -86,7 +87,8 @@ func cutOff(events []event, a attempt) bool {
 	return slices.ContainsFunc(events, func(e event) bool {
 		recovery := 2 * storeTimeout // operations may keep failing for this long after a fault
 		if strings.HasSuffix(e.name, " lost") || strings.HasSuffix(e.name, " late") {
-			// A handshake that the fault stalled fails after connect_timeout, along with the calls that are waiting then.
+			// A handshake that the fault stalled fails after connect_timeout, along with the calls
+			// that are waiting then.
 			recovery = 5*time.Second + storeTimeout
 		}
 		hit := e.effect == cutsOffAll || e.effect == cutsOffInstance && e.instance == a.instance

@@ -34,9 +34,9 @@ func postgres(settings ...string) setup {
 	}
 }
 
-// pgBouncerSettings is formatted with the ports of PostgreSQL and PgBouncer. The pool is smaller than
-// the instances' pools together, so that they share server connections. The short timeouts keep an
-// outage from lasting much longer than its fault.
+// pgBouncerSettings is formatted with the ports of PostgreSQL and PgBouncer. The pool is smaller
+// than the instances' pools together, so that they share server connections. The short timeouts
+// keep an outage from lasting much longer than its fault.
 const pgBouncerSettings = `[databases]
 postgres = host=127.0.0.1 port=%s user=postgres
 [pgbouncer]
@@ -61,7 +61,8 @@ func pgBouncer(s, db *server) error {
 	// Before version 1.21, a cancel request can make PgBouncer exit with status 1 (PgBouncer issues
 	// 801 and 822). Restart it then, as a service manager would.
 	const supervise = `while "$0" "$1"; [ $? = 1 ]; do sleep 0.1; done`
-	s.command, s.cred, s.ready = []string{"sh", "-c", supervise, program, file}, db.cred, testenv.Listens(s.addr) // like PostgreSQL, it can't run as root
+	// like PostgreSQL, it can't run as root
+	s.command, s.cred, s.ready = []string{"sh", "-c", supervise, program, file}, db.cred, testenv.Listens(s.addr)
 	return os.WriteFile(file, fmt.Appendf(nil, pgBouncerSettings, port(db.shim.Addr()), port(s.addr)), 0o644)
 }
 

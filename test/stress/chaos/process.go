@@ -96,7 +96,8 @@ func (p *process) kill() {
 		return
 	}
 	p.exitExpected.Store(true)
-	_ = p.Cmd.Process.Signal(syscall.SIGSTOP) // stop the process first, so that it can't fork new children
+	// stop the process first, so that it can't fork new children
+	_ = p.Cmd.Process.Signal(syscall.SIGSTOP)
 	p.signal(syscall.SIGKILL)
 	<-p.Exited
 }

@@ -15,8 +15,8 @@ func (c *clients) retryImmediately(timedOut attempt, rng *rand.Rand) attempt {
 	return c.send(retry, responseTimeout)
 }
 
-// reattachMargin is how long before the upstream's response a retry must be sent to count. A later retry
-// could find the record without waiting.
+// reattachMargin is how long before the upstream's response a retry must be sent to count. A later
+// retry could find the record without waiting.
 const reattachMargin = 500 * time.Millisecond
 
 // reattaching counts the immediate retries of requests that were still running.
@@ -45,8 +45,9 @@ func (r *reattaching) add(h *history) {
 	}
 }
 
-// disturbed reports whether a fault may have kept retry a from reattaching to e. A pause can hide a disconnect, or delay
-// a retry until it finds the record without waiting. The other faults can keep the disconnect from reaching the store.
+// disturbed reports whether a fault may have kept retry a from reattaching to e. A pause can hide a
+// disconnect, or delay a retry until it finds the record without waiting. The other faults can keep
+// the disconnect from reaching the store.
 func (h *history) disturbed(a attempt, e execution) bool {
 	return slices.ContainsFunc(h.events, func(ev event) bool {
 		if strings.HasPrefix(ev.name, "instance paused") {
@@ -62,10 +63,12 @@ func (r *reattaching) String() string {
 		r.retries, r.reattached, r.rejected, r.disturbed)
 }
 
-// reattachErr fails a long run in which no retry reattached. It sets no ratio, because that would measure the machine:
-// if it is overloaded, many disconnects are stored too late, and many waits outlast in_flight_wait.
+// reattachErr fails a long run in which no retry reattached. It sets no ratio, because that would
+// measure the machine: if it is overloaded, many disconnects are stored too late, and many waits
+// outlast in_flight_wait.
 func (v *result) reattachErr() error {
-	const enoughKeys = 20_000 // on an overloaded machine, as few as one key in 2,000 has such a retry
+	// on an overloaded machine, as few as one key in 2,000 has such a retry
+	const enoughKeys = 20_000
 	if v.only != resend && v.keyCount >= enoughKeys && v.reattaching.reattached == 0 {
 		return errors.New("no immediate retry reattached to its running request")
 	}

@@ -7,7 +7,8 @@ import (
 )
 
 // checkReconciling is the variant of history.check for a key on a reconciling route. Its record may
-// differ from the original response. A key that no lookup can find remains unknown, which is not an anomaly.
+// differ from the original response. A key that no lookup can find remains unknown, which is not an
+// anomaly.
 func (h *history) checkReconciling() (found [anomalyCount]bool) {
 	// Forwarding after an unknown outcome counts even if the first request happened not to run.
 	found[executedTwice] = len(h.executions) > 1 || h.forwardedAfterUnknown()
@@ -87,7 +88,8 @@ func (r *reconciliation) add(h *history) {
 	r.keys++
 	count(&r.recovered, h.last().reconciled)
 	count(&r.absent, unknown && len(h.executions) == 0)
-	count(&r.missed, unknown && len(h.executions) == 1) // a lookup that finds several items is inconclusive
+	// a lookup that finds several items is inconclusive
+	count(&r.missed, unknown && len(h.executions) == 1)
 }
 
 func (r *reconciliation) String() string {

@@ -52,7 +52,8 @@ func clusterNode(slots string) setup {
 			if err := s.expect("PING", "PONG"); err != nil {
 				return err
 			}
-			_ = s.expect("CLUSTER ADDSLOTSRANGE "+slots, "OK") // fails after a restart, when the node already owns the slots
+			// fails after a restart, when the node already owns the slots
+			_ = s.expect("CLUSTER ADDSLOTSRANGE "+slots, "OK")
 			return first.expect("CLUSTER MEET 127.0.0.1 "+port(s.addr)+" "+bus, "OK")
 		}
 		return err
@@ -111,15 +112,18 @@ func (r *run) failoverFaults() []fault {
 		master, replica, sentinel := roles(r.servers)
 		// A wrong password keeps the replica from reconnecting.
 		err := replica.expect("CONFIG SET masterauth wrong", "OK")
-		_ = replica.expect("CLIENT KILL TYPE master", "") // the reply is a number, which expect reports as an error
+		// the reply is a number, which expect reports as an error
+		_ = replica.expect("CLIENT KILL TYPE master", "")
 		wait(ctx, upTo(rng, lease))
 		master.kill()
-		// A promotion may have saved the wrong password in the replica's redis.conf, so rewrite the file.
-		// Retry, because the Sentinel disconnects the replica's clients when it promotes the replica.
+		// A promotion may have saved the wrong password in the replica's redis.conf, so rewrite the
+		// file. Retry, because the Sentinel disconnects the replica's clients when it promotes the
+		// replica.
 		err = errors.Join(err, replica.Await(func() error {
 			return errors.Join(replica.expect(`CONFIG SET masterauth ""`, "OK"), replica.expect("CONFIG REWRITE", "OK"))
 		}))
-		// Don't insist on the failover: a Sentinel that was recently paused does nothing for 30 seconds.
+		// Don't insist on the failover: a Sentinel that was recently paused does nothing for 30
+		// seconds.
 		testenv.Poll(5*time.Second, func() bool { return sentinel.expect("INFO sentinel", "address="+replica.shim.Addr()) == nil })
 		return errors.Join(err, master.start())
 	}}}
@@ -130,7 +134,8 @@ func (s *server) failovers() int { return strings.Count(s.log().String(), "+swit
 
 // expect sends a Redis command and checks that the reply contains text.
 func (s *server) expect(command, text string) error {
-	if err := testenv.Dial(s.addr); err != nil { // dial first, because go-redis would log its dial errors
+	// dial first, because go-redis would log its dial errors
+	if err := testenv.Dial(s.addr); err != nil {
 		return err
 	}
 	client := goredis.NewClient(&goredis.Options{Addr: s.addr, Protocol: 2, MaxRetries: -1})

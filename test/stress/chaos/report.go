@@ -15,7 +15,8 @@ var summarized = []string{"postgres", "redis", "redis-sentinel", "file", "redis-
 // because a run leaves the rows of other stores unchanged.
 func (v *result) write() error {
 	found := []any{v.keyCount, v.faultCount}
-	for _, n := range v.found[:mishandled] { // no configuration tolerates a mishandled or dropped key, so they have no columns
+	// no configuration tolerates a mishandled or dropped key, so they have no columns
+	for _, n := range v.found[:mishandled] {
 		found = append(found, n)
 	}
 	type row struct {

@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// warmUp gets one committed result on each resending route, as an operator would after a deployment.
-// Until then, the proxy has no evidence that the service deduplicates, and holds unknown outcomes.
+// warmUp gets one committed result on each resending route, as an operator would after a
+// deployment. Until then, the proxy has no evidence that the service deduplicates, and holds
+// unknown outcomes.
 func (c *clients) warmUp(ctx context.Context) error {
 	const tries = 10 // the first requests may time out on a busy machine
 	for _, routes := range []inFlight{inFlightDefault, inFlightReject, inFlightWait} {
@@ -38,14 +39,16 @@ func (c *clients) warmUp(ctx context.Context) error {
 // committed reports whether the client was told that its payment was charged or declined.
 func (a attempt) committed() bool { return a.delivered() && !a.redirected() }
 
-// abandoned reports whether a client on a resending route must give up without a result, because it was told
-// not to retry or got the replay of an error. It retries every other error, including a gateway's 404.
+// abandoned reports whether a client on a resending route must give up without a result, because it
+// was told not to retry or got the replay of an error. It retries every other error, including a
+// gateway's 404.
 func (a attempt) abandoned() bool {
 	return a.rejected() && !a.shouldRetry || a.replay && !a.delivered()
 }
 
-// convergeResending retries a resending key from its first hop until it has a result or is abandoned.
-// It retries even a key that already has a result, because the store may have lost that key since.
+// convergeResending retries a resending key from its first hop until it has a result or is
+// abandoned. It retries even a key that already has a result, because the store may have lost that
+// key since.
 func (c *clients) convergeResending(ctx context.Context, key int, deadline time.Time) {
 	for try, overdue := 0, 0; ctx.Err() == nil && overdue < convergeAttempts; try++ {
 		if time.Now().After(deadline) {
@@ -63,16 +66,18 @@ func (c *clients) convergeResending(ctx context.Context, key int, deadline time.
 	}
 }
 
-// checkResending is the variant of history.check for a key on a resending route. It covers all hops,
-// because only the last one has an effect. The request may be forwarded any number of times, so effects are
-// counted in the service's database. Keys that remain unknown are not anomalies; resending.err requires a cause.
+// checkResending is the variant of history.check for a key on a resending route. It covers all
+// hops, because only the last one has an effect. The request may be forwarded any number of times,
+// so effects are counted in the service's database. Keys that remain unknown are not anomalies;
+// resending.err requires a cause.
 func (h *history) checkResending() (found [anomalyCount]bool) {
 	found[executedTwice] = h.charges() > 1
 	found[stuck] = !h.last().committed() && !h.last().rejected() && !h.last().abandoned()
 	for _, a := range h.attempts {
 		found[changed] = found[changed] || !h.agreesWithDatabase(a)
 		recorded := a.delivered() && (a.replay || h.undisturbed(a))
-		// After such a response, the client would take "not processed" for the result of the operation.
+		// After such a response, the client would take "not processed" for the result of the
+		// operation.
 		mayHaveRun := a.delivered() || a.unknown()
 		for _, b := range h.attempts {
 			if a.hop == b.hop && a.end < b.begin {
@@ -89,8 +94,9 @@ func (a attempt) notProcessed() bool {
 	return a.status == http.StatusNotFound || a.status == http.StatusTooManyRequests || a.code == "upstream_unreachable"
 }
 
-// agreesWithDatabase reports whether an attempt got a redirect, an expected error, or the only payment that
-// the database has for its key. An attempt with another body must not have been forwarded.
+// agreesWithDatabase reports whether an attempt got a redirect, an expected error, or the only
+// payment that the database has for its key. An attempt with another body must not have been
+// forwarded.
 func (h *history) agreesWithDatabase(a attempt) bool {
 	switch {
 	case a.otherBody && (a.delivered() || h.forwarded(a)):
@@ -102,7 +108,8 @@ func (h *history) agreesWithDatabase(a attempt) bool {
 	}
 }
 
-// gaveUp reports whether the key has no result at the end, or had a client that was told not to retry.
+// gaveUp reports whether the key has no result at the end, or had a client that was told not to
+// retry.
 func (h *history) gaveUp() bool {
 	return !h.last().committed() || slices.ContainsFunc(h.attempts, func(a attempt) bool { return a.abandoned() && !a.otherBody })
 }
@@ -114,7 +121,8 @@ func (h *history) charges() (n int) {
 	return n
 }
 
-// overtookStall reports whether a request reached the service while an earlier one was stalled before its commit.
+// overtookStall reports whether a request reached the service while an earlier one was stalled
+// before its commit.
 func (h *history) overtookStall() bool {
 	return slices.ContainsFunc(h.executions, func(e execution) bool {
 		return (e.stage == stageStallBefore || e.stage == stageStallInside) &&
@@ -122,12 +130,13 @@ func (h *history) overtookStall() bool {
 	})
 }
 
-// An evidenceLog tells from the clients' attempts when an instance may have lacked the evidence that a route's
-// service deduplicates. A running instance never forgets its evidence.
+// An evidenceLog tells from the clients' attempts when an instance may have lacked the evidence
+// that a route's service deduplicates. A running instance never forgets its evidence.
 type evidenceLog struct {
-	events        []event
-	storeForgets  bool
-	confirmations map[inFlight][]attempt // by route: results that came from the service, and so repeated the ID
+	events       []event
+	storeForgets bool
+	// by route: results that came from the service, and so repeated the ID
+	confirmations map[inFlight][]attempt
 }
 
 func newEvidenceLog(c *clients, events []event, storeForgets bool) evidenceLog {
@@ -143,8 +152,8 @@ func newEvidenceLog(c *clients, events []event, storeForgets bool) evidenceLog {
 	return l
 }
 
-// mayHaveClaimedWithout reports whether a may have claimed its key without evidence: the store had lost its data,
-// and the instance had not received a result on the route since it started.
+// mayHaveClaimedWithout reports whether a may have claimed its key without evidence: the store had
+// lost its data, and the instance had not received a result on the route since it started.
 func (l evidenceLog) mayHaveClaimedWithout(route inFlight, a attempt) bool {
 	if !l.storeForgets || a.unsent || a.replay || a.committed() || a.rejected() || a.code == "in_progress" {
 		return false

@@ -31,13 +31,14 @@ type options struct {
 // A run holds the processes and state for testing one store.
 type run struct {
 	options
-	began     time.Time
-	dir       string
-	fail      context.CancelCauseFunc
-	servers   []*server // the store's servers
-	upstream  process
-	gateway   *gateway
-	database  string // URL of the service's database; empty unless the keys use the resending routes
+	began    time.Time
+	dir      string
+	fail     context.CancelCauseFunc
+	servers  []*server // the store's servers
+	upstream process
+	gateway  *gateway
+	// URL of the service's database; empty unless the keys use the resending routes
+	database  string
 	instances []*instance
 	processes []*process // the servers, the upstream, and the instances
 	shims     []*shim
@@ -66,8 +67,8 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 		return nil, err
 	}
 	// If the store can lose claims, clients don't use redirects, fingerprint keys, reconciling
-	// routes, or mismatched bodies. A request with a different body, or one for a later redirect hop,
-	// could take over a lost key.
+	// routes, or mismatched bodies. A request with a different body, or one for a later redirect
+	// hop, could take over a lost key.
 	c, n := newClients(r), &nemesis{run: r}
 	if r.only == resend {
 		if err := c.warmUp(ctx); err != nil {
@@ -89,7 +90,8 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	if err := r.awaitInstances(); err != nil {
 		return nil, fmt.Errorf("after repairing all faults: %w", err)
 	}
-	index, err := r.checkIndex(ctx, c.keyCount()) // before the final retries, whose writes could repair the index
+	// before the final retries, whose writes could repair the index
+	index, err := r.checkIndex(ctx, c.keyCount())
 	if err != nil {
 		return nil, fmt.Errorf("check the index of unfinished keys: %w", err)
 	}
@@ -104,10 +106,12 @@ func (r *run) executionLog() string { return filepath.Join(r.dir, "executions") 
 
 // start starts the upstream, its gateway, the store's servers, and the instances.
 func (r *run) start() (err error) {
-	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil { // /tmp may be a tmpfs, and the stores must write to a real disk
+	// /tmp may be a tmpfs, and the stores must write to a real disk
+	if r.dir, err = os.MkdirTemp("/var/tmp", "idemproxy-chaos-"); err != nil {
 		return err
 	}
-	if err := os.Chmod(r.dir, 0o711); err != nil { // PostgreSQL runs as another user and needs access to its subdirectory
+	// PostgreSQL runs as another user and needs access to its subdirectory
+	if err := os.Chmod(r.dir, 0o711); err != nil {
 		return err
 	}
 	if r.only == resend {

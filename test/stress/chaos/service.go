@@ -22,15 +22,16 @@ import (
 
 const operationHeader = "Idempotency-Operation"
 
-// The service's tables. The primary key of operations is the only protection against duplicates. The
-// checker reads only payments, which has no constraint and does not contain the operation ID.
+// The service's tables. The primary key of operations is the only protection against duplicates.
+// The checker reads only payments, which has no constraint and does not contain the operation ID.
 const serviceSchema = `
 CREATE UNLOGGED TABLE operations (id text PRIMARY KEY, caller text, digest bytea, status int, receipt text);
 CREATE UNLOGGED TABLE payments (key int, status int, receipt text)`
 
-// commitPayment commits an operation together with its charge or decline, or returns the result that is
-// stored under its ID. It is one statement, and therefore one transaction. While it sleeps, other attempts
-// with the same ID wait for its lock, and it commits even if the service has been killed.
+// commitPayment commits an operation together with its charge or decline, or returns the result
+// that is stored under its ID. It is one statement, and therefore one transaction. While it sleeps,
+// other attempts with the same ID wait for its lock, and it commits even if the service has been
+// killed.
 const commitPayment = `
 WITH operation AS (
 	INSERT INTO operations VALUES ($1, $2, $3, $4, $5)
@@ -47,8 +48,8 @@ const (
 	stageStallInside = "stalled-inside-the-transaction"
 )
 
-// errorStatus returns the status of a stage that responds with an error and without the operation ID, as
-// a gateway would. For any other stage it returns 0.
+// errorStatus returns the status of a stage that responds with an error and without the operation
+// ID, as a gateway would. For any other stage it returns 0.
 func errorStatus(stage string) (status int) {
 	if stage == stageBusy {
 		return http.StatusTooManyRequests
@@ -76,8 +77,8 @@ func serviceStage(seed, attempt string) string {
 	return stageDone
 }
 
-// ownRetryStage returns the stage of the proxy's own retry of an attempt. These retries are rare, so three in ten
-// get a failure that the client must not see.
+// ownRetryStage returns the stage of the proxy's own retry of an attempt. These retries are rare,
+// so three in ten get a failure that the client must not see.
 func ownRetryStage(seed, attempt string) string {
 	failures := [...]string{stageBusy, stageAfter, "returned-404-before-executing"}
 	attempt += "/retry"
@@ -87,8 +88,8 @@ func ownRetryStage(seed, attempt string) string {
 	return serviceStage(seed, attempt)
 }
 
-// A service is the upstream of the resending routes: a payment API that deduplicates by operation ID. It
-// logs requests as upstream does, but a line in the log does not imply an effect.
+// A service is the upstream of the resending routes: a payment API that deduplicates by operation
+// ID. It logs requests as upstream does, but a line in the log does not imply an effect.
 type service struct {
 	seed string
 	log  *os.File
@@ -153,9 +154,9 @@ func (s *service) admit(r *http.Request) execution {
 	return e
 }
 
-// commit returns the payment for the request's operation ID, which it creates if the ID is new. Every attempt
-// is declined with the same probability, so a second execution could charge a payment that the first declined.
-// If the result is not a committed one, it has only a status.
+// commit returns the payment for the request's operation ID, which it creates if the ID is new.
+// Every attempt is declined with the same probability, so a second execution could charge a payment
+// that the first declined. If the result is not a committed one, it has only a status.
 func (s *service) commit(r *http.Request, body []byte, e execution) payment {
 	id := r.Header.Get(operationHeader)
 	if id == "" {
@@ -186,7 +187,8 @@ func (s *service) commit(r *http.Request, body []byte, e execution) payment {
 	return p
 }
 
-// startDatabase starts the service's own PostgreSQL server. No fault hits it, so it need not be durable.
+// startDatabase starts the service's own PostgreSQL server. No fault hits it, so it need not be
+// durable.
 func (r *run) startDatabase() error {
 	var s server
 	if err := r.register(&s.process, "database"); err != nil {

@@ -11,12 +11,14 @@ import (
 
 // An impairment describes how a shim disrupts a fraction of its traffic.
 type impairment struct {
-	oneIn         int           // affects one in every oneIn chunks of data; 0 disables the impairment
-	delay         time.Duration // delays requests and replies
-	replyDelay    time.Duration // delays only replies
-	late          time.Duration // delays requests and delivers them even if the sender has disconnected
-	losesRequests bool          // drops a request and all later ones on its connection
-	losesReplies  bool          // drops a reply and all later ones on its connection
+	// affects one in every oneIn chunks of data; 0 disables the impairment
+	oneIn      int
+	delay      time.Duration // delays requests and replies
+	replyDelay time.Duration // delays only replies
+	// delays requests and delivers them even if the sender has disconnected
+	late          time.Duration
+	losesRequests bool // drops a request and all later ones on its connection
+	losesReplies  bool // drops a reply and all later ones on its connection
 }
 
 func (w *impairment) hits() bool { return w.oneIn > 0 && rand.IntN(w.oneIn) == 0 }

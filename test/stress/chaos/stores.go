@@ -9,15 +9,20 @@ import (
 // A storage is a store configuration under test.
 type storage struct {
 	name, description string
-	noRestarts        bool                  // if true, the run never kills or drains an instance
-	noGateway         bool                  // if true, even the first instance connects directly to the upstream
-	section           string                // store settings; SERVER stands for the last server's address and DIR for the instance's directory
-	only              policy                // if set, all keys use routes with this policy; otherwise the workload is mixed
-	forgets           bool                  // the store can lose claims
-	flushes           bool                  // an additional fault deletes all keys from Redis
-	setups            []setup               // one for each server
-	healthy           func([]*server) error // health check for a multi-server store
-	allows            []anomaly             // anomalies that are expected with this store; they are counted but don't fail the run
+	noRestarts        bool // if true, the run never kills or drains an instance
+	// if true, even the first instance connects directly to the upstream
+	noGateway bool
+	// store settings; SERVER stands for the last server's address and DIR for the instance's
+	// directory
+	section string
+	// if set, all keys use routes with this policy; otherwise the workload is mixed
+	only    policy
+	forgets bool                  // the store can lose claims
+	flushes bool                  // an additional fault deletes all keys from Redis
+	setups  []setup               // one for each server
+	healthy func([]*server) error // health check for a multi-server store
+	// anomalies that are expected with this store; they are counted but don't fail the run
+	allows []anomaly
 }
 
 // A policy is a value of on_unknown_outcome.
@@ -42,8 +47,10 @@ func (s storage) multiServer() bool { return len(s.setups) > 1 }
 // A server is one of a store's processes.
 type server struct {
 	process
-	shim *shim                                      // proxy whose address the server advertises to its peers; nil for a single-server store
-	fill func(context.Context, time.Duration) error // simulates full storage for the given duration; nil for a Sentinel or a pooler
+	// proxy whose address the server advertises to its peers; nil for a single-server store
+	shim *shim
+	// simulates full storage for the given duration; nil for a Sentinel or a pooler
+	fill func(context.Context, time.Duration) error
 }
 
 // A setup prepares the files and command line for server s. The store's first server is also passed
@@ -73,7 +80,8 @@ func storages() []storage {
 		{name: "postgres", description: "PostgreSQL", section: onPostgres, setups: one(postgres())},
 		{
 			name: "postgres-async", description: "PostgreSQL with `synchronous_commit=off`", section: onPostgres,
-			setups: one(postgres("synchronous_commit=off", "wal_writer_delay=10s")), // safe because idemproxy overrides synchronous_commit
+			// safe because idemproxy overrides synchronous_commit
+			setups: one(postgres("synchronous_commit=off", "wal_writer_delay=10s")),
 		},
 		{
 			name: "pgbouncer", description: "PostgreSQL behind PgBouncer in transaction mode", section: onPostgres,

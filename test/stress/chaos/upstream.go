@@ -42,7 +42,8 @@ const (
 	stageAfter  = "disconnected-after-executing"
 	stageHalf   = "disconnected-while-responding"
 	stageHang   = "responded-too-late"
-	stage503    = "returned-503-after-executing" // like a gateway's 503, this leaves the outcome unknown
+	// like a gateway's 503, this leaves the outcome unknown
+	stage503    = "returned-503-after-executing"
 	stageSlow   = "slow"
 	stageStream = "streams" // a streamed response, not a failure
 )
@@ -80,14 +81,16 @@ func stageOf(seed, attempt string) string {
 
 // newUpstream returns the upstream's handler, which is a service if database is set.
 func newUpstream(ctx context.Context, log, seed, database string) (http.Handler, error) {
-	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // unbuffered, so that every line survives SIGKILL
+	// unbuffered, so that every line survives SIGKILL
+	file, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(http.ResponseWriter, *http.Request) {}) // the proxy's probe, which is not logged
 	if database != "" {
-		db, err := pgxpool.New(ctx, database+"&pool_max_conns=48") // each stalled transaction occupies a connection
+		// each stalled transaction occupies a connection
+		db, err := pgxpool.New(ctx, database+"&pool_max_conns=48")
 		mux.Handle("POST /", &service{seed: seed, log: file, db: db})
 		return mux, err
 	}
@@ -123,7 +126,8 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	attempt := r.Header.Get("X-Attempt")
 	stage := stageOf(u.seed, attempt)
-	// Only an eighth of the keys may be reconciled, so lose more of their responses for the proxy's own retry to recover.
+	// Only an eighth of the keys may be reconciled, so lose more of their responses for the proxy's
+	// own retry to recover.
 	if strings.HasSuffix(r.URL.Path, "/reconcile") && draw(u.seed, attempt) >= 900 {
 		stage = stageAfter
 	}
@@ -193,7 +197,8 @@ func respond(w http.ResponseWriter, status int, stage, id, body string) {
 		_, _ = io.WriteString(w, body[:len(body)/2])
 		_ = http.NewResponseController(w).Flush()
 		body = body[len(body)/2:]
-		time.Sleep(time.Duration(len(body)%4) * 150 * time.Millisecond) // pause mid-body, so that duplicates can join the stream in progress
+		// pause mid-body, so that duplicates can join the stream in progress
+		time.Sleep(time.Duration(len(body)%4) * 150 * time.Millisecond)
 	}
 	if stage == stageHalf {
 		panic(http.ErrAbortHandler)

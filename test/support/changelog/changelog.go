@@ -1,5 +1,6 @@
-// Package changelog helps tests check that CHANGELOG.md lists the settings in which this version differs from the
-// previous one. It reads a copy of that version's schema, so it needs neither a binary nor the git history.
+// Package changelog helps tests check that CHANGELOG.md lists the settings in which this version
+// differs from the previous one. It reads a copy of that version's schema, so it needs neither a
+// binary nor the git history.
 package changelog
 
 import (
@@ -25,8 +26,9 @@ const rollbackHeading = "### Rolling back to " + PreviousVersion
 //go:embed testdata/previous-schema.json
 var previousSchema []byte
 
-// CheckRollbackTable checks that the rollback table in CHANGELOG.md lists exactly the items in want, which only this
-// version accepts. It compares either the table's combinations or its single settings and values.
+// CheckRollbackTable checks that the rollback table in CHANGELOG.md lists exactly the items in
+// want, which only this version accepts. It compares either the table's combinations or its single
+// settings and values.
 func CheckRollbackTable(t *testing.T, want []string, combinations bool) {
 	t.Helper()
 	slices.Sort(want)

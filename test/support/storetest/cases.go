@@ -223,8 +223,8 @@ func testConcurrentClaims(s *tester) {
 	}
 }
 
-// testConcurrentChanges races several swaps from the same version, for many IDs at once. A store that
-// batches calls gets several of them in one batch.
+// testConcurrentChanges races several swaps from the same version, for many IDs at once. A store
+// that batches calls gets several of them in one batch.
 func testConcurrentChanges(s *tester) {
 	const entries, rivals = 8, 12
 	for _, deletes := range []bool{false, true} {
@@ -239,7 +239,8 @@ func testConcurrentChanges(s *tester) {
 		s.concurrently(entries*rivals, func(n int, store driver.Store) {
 			i, next := n/rivals, newRecord(strconv.Itoa(n))
 			next.Token = driver.NewToken()
-			if deletes && n%rivals == rivals/2 { // only one, because a repeated deletion also succeeds
+			// only one, because a repeated deletion also succeeds
+			if deletes && n%rivals == rivals/2 {
 				next = driver.Entry{}
 			}
 			found, swapped, err := store.Swap(s.Context(), ids[i], versions[i], next)

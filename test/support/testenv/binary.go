@@ -13,9 +13,9 @@ import (
 	"testing"
 )
 
-// Binary returns the path of the idemproxy binary under test, which is TEST_PROGRAM if that variable
-// is set. Otherwise, the first call builds the binary under .cache/test, with the race detector if
-// the test itself has it.
+// Binary returns the path of the idemproxy binary under test, which is TEST_PROGRAM if that
+// variable is set. Otherwise, the first call builds the binary under .cache/test, with the race
+// detector if the test itself has it.
 var Binary = sync.OnceValues(func() (string, error) {
 	if binary := os.Getenv("TEST_PROGRAM"); binary != "" {
 		return binary, nil
@@ -81,5 +81,6 @@ func Command(program string, args ...string) *exec.Cmd {
 // Environ returns the environment for idemproxy, without any inherited IDEMPROXY_ variables.
 func Environ() []string {
 	env := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "IDEMPROXY_") })
-	return append(env, "GORACE=atexit_sleep_ms=0") // the race detector otherwise delays exit by a second
+	// the race detector otherwise delays exit by a second
+	return append(env, "GORACE=atexit_sleep_ms=0")
 }

@@ -45,13 +45,15 @@ func (d *daemon) Pause() {
 	})
 }
 
-// isStopped reports whether a process is suspended or has exited. It returns true on systems without /proc.
+// isStopped reports whether a process is suspended or has exited. It returns true on systems
+// without /proc.
 func isStopped(pid int) bool {
 	fields := statFields(fmt.Sprintf("/proc/%d/stat", pid))
 	return len(fields) == 0 || fields[0] == "T" || fields[0] == "Z"
 }
 
-// statFields returns the fields of a /proc/PID/stat file, starting with the process state and the parent's PID.
+// statFields returns the fields of a /proc/PID/stat file, starting with the process state and the
+// parent's PID.
 func statFields(file string) []string {
 	text, _ := os.ReadFile(file)
 	return strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))

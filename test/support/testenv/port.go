@@ -49,8 +49,8 @@ func reserve(port int) bool {
 	if err != nil {
 		return false
 	}
-	// Don't probe by listening. A process that another goroutine starts at that moment would inherit
-	// the socket until it calls exec, and the caller would find the port in use.
+	// Don't probe by listening. A process that another goroutine starts at that moment would
+	// inherit the socket until it calls exec, and the caller would find the port in use.
 	if err := Dial(loopback(port)); !errors.Is(err, syscall.ECONNREFUSED) {
 		_ = udp.Close()
 		return false

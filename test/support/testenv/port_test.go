@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// startProcesses keeps starting short-lived processes until the test ends. Between fork and exec, each child
-// has a copy of the test's sockets.
+// startProcesses keeps starting short-lived processes until the test ends. Between fork and exec,
+// each child has a copy of the test's sockets.
 func startProcesses(t *testing.T) {
 	t.Helper()
 	var starters sync.WaitGroup

@@ -116,8 +116,8 @@ func (s *Postgres) Command(settings ...string) []string {
 	return argv
 }
 
-// PgBouncerCommand configures a PgBouncer in transaction mode in front of the server and returns its
-// command line. The command must run as Owner.
+// PgBouncerCommand configures a PgBouncer in transaction mode in front of the server and returns
+// its command line. The command must run as Owner.
 func (s *Postgres) PgBouncerCommand(port, poolSize int) ([]string, error) {
 	program, err := FindProgram("pgbouncer")
 	if err != nil {

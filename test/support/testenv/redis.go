@@ -160,8 +160,8 @@ func (s *RedisServer) Do(args ...any) any {
 	return reply
 }
 
-// Restart stops the server if it is running, starts it again, and waits until it has loaded its saved data. The
-// extra arguments also apply to later restarts.
+// Restart stops the server if it is running, starts it again, and waits until it has loaded its
+// saved data. The extra arguments also apply to later restarts.
 func (s *RedisServer) Restart(args ...string) {
 	s.t.Helper()
 	s.BeginRestart(args...)

@@ -49,8 +49,9 @@ type loss struct {
 	notify    func() // called for each dropped reply
 }
 
-// NewShim returns a shim that relays connections to target, which has the form host:port. Call Listen
-// to start it. The shim uses a port from [FreePort], so other tests can't take the port after Refuse.
+// NewShim returns a shim that relays connections to target, which has the form host:port. Call
+// Listen to start it. The shim uses a port from [FreePort], so other tests can't take the port
+// after Refuse.
 func NewShim(target string) *Shim {
 	s := &Shim{addr: FreeAddr(), target: target, stop: func() {}, conns: map[net.Conn]bool{}}
 	s.resumed = sync.NewCond(&s.mu)
@@ -116,8 +117,8 @@ func (s *Shim) Cut() {
 	})
 }
 
-// Silence makes the open connections drop all data without closing, as after a failover of a virtual IP address.
-// New connections work.
+// Silence makes the open connections drop all data without closing, as after a failover of a
+// virtual IP address. New connections work.
 func (s *Shim) Silence() {
 	s.locked(func() {
 		for c := range s.conns {

@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// No connection may survive an outage, including one that the shim is accepting when the outage begins.
+// No connection may survive an outage, including one that the shim is accepting when the outage
+// begins.
 func TestShimCutsConnectionsThatAreBeingAccepted(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(server.Close)

@@ -17,7 +17,8 @@ func Socket(addr string) (*os.File, error) {
 	return l.(*net.TCPListener).File()
 }
 
-// ActivatedCommand is like [Command]. If socket is not nil, the program inherits it as from systemd; see sd_listen_fds(3).
+// ActivatedCommand is like [Command]. If socket is not nil, the program inherits it as from
+// systemd; see sd_listen_fds(3).
 func ActivatedCommand(socket *os.File, program string, args ...string) *exec.Cmd {
 	if socket == nil {
 		return Command(program, args...)
@@ -28,9 +29,10 @@ func ActivatedCommand(socket *os.File, program string, args ...string) *exec.Cmd
 	return cmd
 }
 
-// Listen listens on a TCP address, for a server that a test stops or restarts. On Linux, once the listener is closed,
-// the port refuses connections and can be used again. [net.Listen] doesn't guarantee that, because a process
-// that another goroutine is starting keeps the socket open until it calls exec.
+// Listen listens on a TCP address, for a server that a test stops or restarts. On Linux, once the
+// listener is closed, the port refuses connections and can be used again. [net.Listen] doesn't
+// guarantee that, because a process that another goroutine is starting keeps the socket open until
+// it calls exec.
 func Listen(addr string) (net.Listener, error) {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
@@ -41,8 +43,8 @@ func Listen(addr string) (net.Listener, error) {
 
 type shutdownListener struct{ *net.TCPListener }
 
-// Close first calls shutdown(2), which on Linux stops a listening socket in every process that holds it.
-// A blocked Accept may therefore return EINVAL instead of net.ErrClosed.
+// Close first calls shutdown(2), which on Linux stops a listening socket in every process that
+// holds it. A blocked Accept may therefore return EINVAL instead of net.ErrClosed.
 func (l shutdownListener) Close() error {
 	if raw, err := l.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })

@@ -9,10 +9,12 @@ import (
 )
 
 // suitesVariable enables the suites that a plain `go test ./...` skips. scripts/test.sh sets it for
-// every package that it runs, and .ci/run for everything, so a suite that is named never skips itself.
+// every package that it runs, and .ci/run for everything, so a suite that is named never skips
+// itself.
 const suitesVariable = "TEST_SUITES"
 
-// suitesEnabled also reports true if the caller has selected tests or benchmarks, as an editor does.
+// suitesEnabled also reports true if the caller has selected tests or benchmarks, as an editor
+// does.
 func suitesEnabled() bool {
 	isSet := func(name string) bool { return flag.Lookup(name).Value.String() != "" }
 	return os.Getenv(suitesVariable) == "true" || isSet("test.run") || isSet("test.bench")

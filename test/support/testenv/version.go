@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// SourceVersion returns the version to publish with a measurement, such as "1.2.3+1a2b3c4d". It is the
-// output of scripts/version.sh, except that changes to Markdown files and docs don't count as ".dirty",
-// because each measurement rewrites some.
+// SourceVersion returns the version to publish with a measurement, such as "1.2.3+1a2b3c4d". It is
+// the output of scripts/version.sh, except that changes to Markdown files and docs don't count as
+// ".dirty", because each measurement rewrites some.
 func SourceVersion() (string, error) {
 	root, err := Repository()
 	if err != nil {

@@ -15,8 +15,9 @@ import (
 // ConfigFlags holds the flags that locate and override the configuration. The
 // zero value is ready to use.
 type ConfigFlags struct {
-	File      string                 // value of --config
-	overrides map[string]*pflag.Flag // override flags, keyed by the setting's path, such as "log.level"
+	File string // value of --config
+	// override flags, keyed by the setting's path, such as "log.level"
+	overrides map[string]*pflag.Flag
 }
 
 // Register adds the --config flag to cmd.
@@ -31,7 +32,8 @@ func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 	c.override(cmd, "server.listen", "listen", "`address` to accept requests on (server.listen, default :8080)")
 }
 
-// RegisterServeOverrides is like RegisterOverrides, and adds the flags that affect only a running instance.
+// RegisterServeOverrides is like RegisterOverrides, and adds the flags that affect only a running
+// instance.
 func (c *ConfigFlags) RegisterServeOverrides(cmd *cobra.Command) {
 	c.RegisterOverrides(cmd)
 	c.override(cmd, "admin.listen", "admin-listen", "`address` for health checks and metrics; an empty value disables them (admin.listen, default :9090)")

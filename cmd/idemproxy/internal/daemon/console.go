@@ -91,8 +91,8 @@ func formatValue(value any) string {
 	}
 }
 
-// printAddresses prints the console's form of the startup log entry. controlAddr is nil if the control
-// listener is disabled.
+// printAddresses prints the console's form of the startup log entry. controlAddr is nil if the
+// control listener is disabled.
 func (d *Daemon) printAddresses(controlAddr net.Addr) {
 	w, cfg, scheme := d.console, d.config.initial, "http"
 	if cfg.Server.TLS.CertFile != "" {
@@ -107,7 +107,8 @@ func (d *Daemon) printAddresses(controlAddr net.Addr) {
 	}
 }
 
-// printConfig prints one line for each guarantee, and the warnings, in one piece so that no log line interrupts them.
+// printConfig prints one line for each guarantee, and the warnings, in one piece so that no log
+// line interrupts them.
 func (d *Daemon) printConfig(warnings []config.Diagnostic, guarantees []config.Guarantee) {
 	var report, remarks strings.Builder
 	table := tabwriter.NewWriter(&report, 0, 0, 2, ' ', 0)
@@ -124,7 +125,8 @@ func (d *Daemon) printConfig(warnings []config.Diagnostic, guarantees []config.G
 	fmt.Fprintf(d.console, "\n%s\n\n", strings.TrimSpace(report.String()+"\n"+remarks.String()))
 }
 
-// browsableURL returns a URL that reaches a listener from this machine, or the path of a Unix socket.
+// browsableURL returns a URL that reaches a listener from this machine, or the path of a Unix
+// socket.
 func browsableURL(scheme string, addr net.Addr, path string) string {
 	tcp, ok := addr.(*net.TCPAddr)
 	switch {

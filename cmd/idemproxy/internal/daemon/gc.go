@@ -7,7 +7,8 @@ import (
 	"runtime/metrics"
 )
 
-// heapGrowth is the number of bytes by which a small heap may grow before the garbage collector runs.
+// heapGrowth is the number of bytes by which a small heap may grow before the garbage collector
+// runs.
 const heapGrowth = 16 << 20
 
 // tuneGC makes the garbage collector run less often while the heap is small. By default, the

@@ -7,12 +7,13 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// maxTurnWait limits how long a call waits for its turn. It then runs anyway, so that a hung call, or a dead
-// master of a Redis Cluster, can't stop data-loss detection or let the census's lease expire.
+// maxTurnWait limits how long a call waits for its turn. It then runs anyway, so that a hung call,
+// or a dead master of a Redis Cluster, can't stop data-loss detection or let the census's lease
+// expire.
 const maxTurnWait = time.Second
 
-// A pollStore is the store as the periodic tasks use it. Their calls to Get and Swap take turns, because the
-// tasks wake together, and each would otherwise keep a connection of its own open.
+// A pollStore is the store as the periodic tasks use it. Their calls to Get and Swap take turns,
+// because the tasks wake together, and each would otherwise keep a connection of its own open.
 type pollStore struct {
 	driver.Store
 	turn   chan struct{} // semaphore with one slot

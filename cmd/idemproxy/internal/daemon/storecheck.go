@@ -62,8 +62,8 @@ func (c *storeCheck) run(ctx context.Context, p *proxy.Proxy) {
 	}
 }
 
-// report logs new evictions and warnings, and updates the store's usage. It repeats persistent warnings
-// daily, except for advisory ones.
+// report logs new evictions and warnings, and updates the store's usage. It repeats persistent
+// warnings daily, except for advisory ones.
 func (c *storeCheck) report(warnings []driver.Warning) {
 	if n := store.Evicted(c.store) - c.evicted; n > 0 {
 		c.log.Error("Redis evicted keys", zap.Int64("keys", n),

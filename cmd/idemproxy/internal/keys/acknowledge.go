@@ -55,11 +55,12 @@ func acknowledge(cmd *cobra.Command, api keysAPI) error {
 	return err
 }
 
-// lossTimeout is how long running instances may need to report a loss. They check every three seconds.
+// lossTimeout is how long running instances may need to report a loss. They check every three
+// seconds.
 const lossTimeout = 10 * time.Second
 
-// acknowledgeShared acknowledges the loss of a shared store. If none is known, it waits up to lossTimeout,
-// because instances can report a missing table only once it has been created again.
+// acknowledgeShared acknowledges the loss of a shared store. If none is known, it waits up to
+// lossTimeout, because instances can report a missing table only once it has been created again.
 func acknowledgeShared(cmd *cobra.Command, settings store.Config) error {
 	return withStore(settings, func(admin keyadmin.Admin) error {
 		for deadline := time.Now().Add(lossTimeout); ; {

@@ -62,7 +62,8 @@ type payment struct {
 	Reference string    `json:"reference,omitempty"`
 	ChargedAt time.Time `json:"charged_at"`
 
-	operation string            // the request's Idempotency-Operation; empty unless the endpoint deduplicates
+	// the request's Idempotency-Operation; empty unless the endpoint deduplicates
+	operation string
 	digest    [sha256.Size]byte // of the caller and the request; set together with operation
 }
 
@@ -102,8 +103,8 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, http.StatusCreated, charged)
 }
 
-// commit charges p, or returns the earlier charge with p's operation ID. It also reports whether it made
-// the first charge with p's reference.
+// commit charges p, or returns the earlier charge with p's operation ID. It also reports whether it
+// made the first charge with p's reference.
 func (a *paymentsAPI) commit(p payment) (charged payment, isFirst bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
