@@ -25,6 +25,7 @@ linters:
     - gosec
     - govet
     - ineffassign
+    - lll
     - makezero
     - misspell
     - noctx
@@ -73,6 +74,9 @@ linters:
     govet:
       enable-all: true
       disable: [fieldalignment, shadow]
+    lll: # for comments; revive limits the other lines
+      line-length: 100
+      tab-width: 4
     nolintlint:
       require-explanation: true
       require-specific: true
@@ -89,6 +93,8 @@ linters:
         - name: exported
         - name: increment-decrement
         - name: indent-error-flow
+        - name: line-length-limit
+          arguments: [120]
         - name: package-comments
         - name: range
         - name: receiver-naming
@@ -102,6 +108,16 @@ linters:
     generated: strict
     presets: [std-error-handling]
     rules:
+      # Comments wrap at 100 columns. This matches every line that does not begin with one.
+      - linters: [lll]
+        source: '^\s*([^/\s]|/[^/]|//\S)'
+      # Code wraps at about 120, except for messages, tags, and directives, and in tests.
+      - linters: [revive]
+        text: line-length-limit
+        source: '"[^"]{40,}"|`|//nolint'
+      - path: (_test\.go$|^bench/|^test/|^examples/|/sampleapi/llm\.go$|/pgstore/(sql|pool|transaction)\.go$)
+        linters: [revive]
+        text: line-length-limit
       # Tests and the benchmark program may start processes and use the network freely.
       - path: (_test\.go$|^bench/|^test/)
         linters: [bodyclose, errcheck, forbidigo, gosec, noctx, unparam, usestdlibvars]

@@ -75,7 +75,8 @@ func demo(ctx context.Context, stdout, stderr io.Writer, listen string) error {
 	err = daemon.Run(ctx, cfg, buildVersion(), token, stderr, func(addr, controlAddr net.Addr) {
 		// Every visitor gets the token. The control listener is on loopback and has only sample
 		// data.
-		mux.Handle("GET /status", http.RedirectHandler("http://"+controlAddr.String()+"/#token="+token, http.StatusFound))
+		mux.Handle("GET /status",
+			http.RedirectHandler("http://"+controlAddr.String()+"/#token="+token, http.StatusFound))
 		if cfg.Server.Listen != listen {
 			fmt.Fprintf(stdout, "%s is unavailable; the proxy is listening on %s instead.\n\n", listen, addr)
 		}
@@ -103,7 +104,8 @@ func demoConfig(listen, upstream string) *config.Config {
 	rule.Name, rule.Path, rule.Methods = "payments", "/payments", []string{http.MethodPost}
 	rule.Reference = selector.Selector{JSON: "/reference"}
 	resending := rule
-	resending.Name, resending.Path, resending.OnUnknownOutcome = "exactly-once", "/exactly-once/payments", policy.UnknownResend
+	resending.Name, resending.Path = "exactly-once", "/exactly-once/payments"
+	resending.OnUnknownOutcome = policy.UnknownResend
 	model := cfg.Defaults
 	model.Name, model.Path, model.Methods = "model", "/v1/chat/completions", []string{http.MethodPost}
 	model.InFlight, model.EventIDs = policy.InFlightWait, true

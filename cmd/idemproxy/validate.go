@@ -76,7 +76,10 @@ func (o *validateOptions) run(cmd *cobra.Command, args []string) error {
 	if file == "" && os.Getenv("IDEMPROXY_UPSTREAM_URL") == "" {
 		return cli.Usagef("no configuration file specified; pass it as an argument or with --config")
 	}
-	result := validationResult{File: cmp.Or(file, "environment"), Errors: []config.Diagnostic{}, findings: findings{Warnings: []config.Diagnostic{}, Notes: []config.Diagnostic{}}}
+	result := validationResult{
+		File: cmp.Or(file, "environment"), Errors: []config.Diagnostic{},
+		findings: findings{Warnings: []config.Diagnostic{}, Notes: []config.Diagnostic{}},
+	}
 	cfg, err := config.Load(config.Sources{File: file})
 	if err == nil {
 		err = o.check(cmd.Context(), cfg, &result)

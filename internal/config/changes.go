@@ -14,12 +14,18 @@ import (
 func (c *Config) Changes(next *Config) []string {
 	var paths []string
 	diff(reflect.ValueOf(*c), reflect.ValueOf(*next), "", func(path string) { paths = append(paths, path) })
-	return slices.DeleteFunc(paths, func(path string) bool { return within("defaults", path) && path != defaultPageFile })
+	return slices.DeleteFunc(paths, func(path string) bool {
+		return within("defaults", path) && path != defaultPageFile
+	})
 }
 
 // Reloadable reports whether the setting at path can be changed without a restart.
 func Reloadable(path string) bool {
-	return slices.ContainsFunc([]string{"routes", "limits", "log.level", "log.access", defaultPageFile}, func(section string) bool { return within(section, path) })
+	return slices.ContainsFunc([]string{
+		"routes", "limits", "log.level", "log.access", defaultPageFile,
+	}, func(section string) bool {
+		return within(section, path)
+	})
 }
 
 // within reports whether path refers to the given section or to a setting nested in it.

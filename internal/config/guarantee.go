@@ -29,13 +29,17 @@ func (c *Config) Guarantees() []Guarantee {
 // RouteGuarantee returns the guarantee of route i.
 func (c *Config) RouteGuarantee(i int) Guarantee {
 	r := &c.Routes[i]
-	return Guarantee{Name: r.Name, Match: strings.Join(r.Methods, ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee(c.Routes)}
+	return Guarantee{
+		Name: r.Name, Match: strings.Join(r.Methods, ",") + " " + r.Host + r.Path, Guarantee: r.Guarantee(c.Routes),
+	}
 }
 
 // StoreGuarantee returns the guarantee of a store with the given durability; see
 // store.Config.Durability.
 func (c *Config) StoreGuarantee(summary string, risks []string) Guarantee {
-	return Guarantee{Name: "store", Guarantee: policy.Guarantee{Level: c.Store.Type, Terms: summary, CanRunTwiceIf: risks}}
+	return Guarantee{
+		Name: "store", Guarantee: policy.Guarantee{Level: c.Store.Type, Terms: summary, CanRunTwiceIf: risks},
+	}
 }
 
 // Summary returns the first line of the report, without the name.

@@ -120,7 +120,9 @@ func hostname(host string) string {
 // same host counts as another origin.
 func isCrossOrigin(r *http.Request) bool {
 	// Check as if r were a POST, because net/http allows safe methods from any origin.
-	return new(http.CrossOriginProtection).Check(&http.Request{Method: http.MethodPost, Host: r.Host, URL: r.URL, Header: r.Header}) != nil
+	return new(http.CrossOriginProtection).Check(&http.Request{
+		Method: http.MethodPost, Host: r.Host, URL: r.URL, Header: r.Header,
+	}) != nil
 }
 
 // hasToken reports whether r carries the current token. Removing or emptying the token file revokes

@@ -120,11 +120,16 @@ func readKey(r *http.Request) (driver.ID, error) {
 	return id, nil
 }
 
-var filterParameters = []string{"state", "route", "reference", "cause", "status", "older_than", "since", "cursor", "limit"}
+var filterParameters = []string{
+	"state", "route", "reference", "cause", "status", "older_than", "since", "cursor", "limit",
+}
 
 func readFilter(r *http.Request) (f keyadmin.Filter, cursor string, limit int, err error) {
 	q := r.URL.Query()
-	f = keyadmin.Filter{State: dedup.KeyState(q.Get("state")), Route: q.Get("route"), Reference: q.Get("reference"), Cause: q.Get("cause")}
+	f = keyadmin.Filter{
+		State: dedup.KeyState(q.Get("state")), Route: q.Get("route"),
+		Reference: q.Get("reference"), Cause: q.Get("cause"),
+	}
 	if f.State != "" && !slices.Contains(dedup.KeyStates(), f.State) {
 		return f, "", 0, badRequest(fmt.Sprintf("state: must be one of %v", dedup.KeyStates()))
 	}

@@ -117,7 +117,9 @@ func LocalClient(listen string) (*http.Client, error) {
 	case len(matches) != 1:
 		return nil, fmt.Errorf("select an instance with --instance; running instances: %s", strings.Join(all, ", "))
 	}
-	return &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	return &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context,
+		_, _ string,
+	) (net.Conn, error) {
 		return dialLocal(ctx, matches[0])
 	}}}, nil
 }

@@ -67,7 +67,8 @@ func (s *Server) status(*http.Request) (any, error) {
 	for _, rt := range s.Program.Routes() {
 		rule := rt.Rule
 		status.Routes = append(status.Routes, routeStatus{
-			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods, Host: rule.Host, Path: rule.Path, IdentityHeaders: identityHeaders(rule),
+			Name: rule.Name, Mode: string(rule.Mode), Methods: rule.Methods,
+			Host: rule.Host, Path: rule.Path, IdentityHeaders: identityHeaders(rule),
 			Counts: totals.Routes[rule.Name], Settings: rt.Settings, Guarantee: rt.Guarantee,
 		})
 	}

@@ -43,7 +43,8 @@ func (c *Claim) MarkClientGone() {
 	}
 	record.clientGone = true
 	// Ignore the error. The mark is only a hint, and the store's metrics already count the failure.
-	_, _, _ = c.ledger.store.Swap(context.Background(), c.op.ID, c.version(driver.Claimed), driver.Entry{Data: record.Encode()})
+	_, _, _ = c.ledger.store.Swap(context.Background(), c.op.ID,
+		c.version(driver.Claimed), driver.Entry{Data: record.Encode()})
 }
 
 // A key derived from a fingerprint has a short TTL, called its window. An identical request that
@@ -59,7 +60,8 @@ func (c *Claim) MarkUndelivered(ctx context.Context) error {
 	if c.op.UndeliveredTTL == c.op.TTL || c.undelivered.Swap(true) || !c.completed.Load() {
 		return nil
 	}
-	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.op.UndeliveredTTL}); err != nil {
+	if _, _, err := c.ledger.store.Swap(ctx, c.op.ID, c.version(driver.Recorded),
+		driver.Entry{TTL: c.op.UndeliveredTTL}); err != nil {
 		return fmt.Errorf("extend TTL of undelivered record: %w", err)
 	}
 	return nil

@@ -97,7 +97,9 @@ func (r *Record) decodeFields(b []byte, into *Fields) bool {
 			fields[d.text()] = nil
 			continue
 		case code == codeDate:
-			f = field{"Date", time.Unix(max(0, r.Time.Unix())+protowire.DecodeZigZag(d.number()), 0).UTC().Format(httpDate)}
+			f = field{
+				"Date", time.Unix(max(0, r.Time.Unix())+protowire.DecodeZigZag(d.number()), 0).UTC().Format(httpDate),
+			}
 		case code == codeLength:
 			f = field{"Content-Length", strconv.Itoa(len(r.Body))}
 		case code-codeCommon >= uint64(len(commonFields)):

@@ -39,5 +39,7 @@ func (s KeyState) EntryState() driver.State {
 
 // KeyStateOf returns the KeyState that corresponds to a store state.
 func KeyStateOf(s driver.State) KeyState {
-	return [...]KeyState{driver.Free: KeyFree, driver.Claimed: KeyInProgress, driver.Unknown: KeyUnknown, driver.Recorded: KeyCompleted}[s]
+	return [...]KeyState{
+		driver.Free: KeyFree, driver.Claimed: KeyInProgress, driver.Unknown: KeyUnknown, driver.Recorded: KeyCompleted,
+	}[s]
 }

@@ -52,7 +52,9 @@ func newSlot(op *policy.Operation) quotaSlot {
 // is ahead cannot lock clients out.
 func (u quotaUsage) prune(now time.Time, ttl time.Duration) quotaUsage {
 	last := now.Add(ttl + time.Minute).UnixMilli()
-	return slices.DeleteFunc(u, func(b quotaBucket) bool { return b.Until <= now.UnixMilli() || b.Until > last || b.Keys <= 0 })
+	return slices.DeleteFunc(u, func(b quotaBucket) bool {
+		return b.Until <= now.UnixMilli() || b.Until > last || b.Keys <= 0
+	})
 }
 
 func (u quotaUsage) count() int {
@@ -76,7 +78,9 @@ type quotaChange struct {
 
 func (c *quotaChange) apply(u quotaUsage) quotaUsage {
 	c.retryAfter = 0
-	i, found := slices.BinarySearchFunc(u, c.bucket, func(b quotaBucket, until int64) int { return cmp.Compare(b.Until, until) })
+	i, found := slices.BinarySearchFunc(u, c.bucket, func(b quotaBucket, until int64) int {
+		return cmp.Compare(b.Until, until)
+	})
 	switch {
 	case c.remove:
 		if found && u[i].Keys > 0 {

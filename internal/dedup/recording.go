@@ -49,7 +49,9 @@ func partID(token driver.Token, n int) driver.ID {
 
 // StorePart stores part n of the response. It is idempotent.
 func (c *Claim) StorePart(ctx context.Context, n int, part []byte) error {
-	next := driver.Entry{State: driver.Recorded, Token: c.token, TTL: c.op.UndeliveredTTL + MaxRecordingTime, Data: part}
+	next := driver.Entry{
+		State: driver.Recorded, Token: c.token, TTL: c.op.UndeliveredTTL + MaxRecordingTime, Data: part,
+	}
 	_, swapped, err := c.ledger.store.Swap(ctx, partID(c.token, n), driver.Version{}, next)
 	switch {
 	case err != nil:
@@ -106,7 +108,8 @@ func readPart(ctx context.Context, retryFor time.Duration, get func() (driver.En
 // the upstream is still sending the response.
 func (c *Claim) KeepRecordAlive(ctx context.Context) {
 	for task.Sleep(ctx, c.rule.Lease/3) { // a failure is retried in the next round
-		_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID, c.version(driver.Recorded), driver.Entry{TTL: c.rule.Lease + c.TTL()})
+		_, _, _ = c.ledger.store.Swap(context.WithoutCancel(ctx), c.op.ID,
+			c.version(driver.Recorded), driver.Entry{TTL: c.rule.Lease + c.TTL()})
 	}
 }
 
@@ -129,7 +132,8 @@ func (c *Claim) Reopen(ctx context.Context) error {
 
 func removeParts(ctx context.Context, s driver.Store, token driver.Token, last int) {
 	for n := range last + 1 {
-		if _, _, err := s.Swap(ctx, partID(token, n), driver.Version{Token: token, State: driver.Recorded}, driver.Entry{}); err != nil {
+		if _, _, err := s.Swap(ctx, partID(token, n),
+			driver.Version{Token: token, State: driver.Recorded}, driver.Entry{}); err != nil {
 			return
 		}
 	}
@@ -232,7 +236,9 @@ func (r *PartReader) isDamaged() bool {
 // have been written yet, so fetch checks whether the recording has ended. If the part is missing
 // from a complete recording, it was lost, so fetch invalidates the response.
 func (r *PartReader) fetch(ctx context.Context) (err error) {
-	r.ready, err = readPart(ctx, replayRetryTime, func() (driver.Entry, error) { return r.load(partID(r.token, r.read.Count+1)) })
+	r.ready, err = readPart(ctx, replayRetryTime, func() (driver.Entry, error) {
+		return r.load(partID(r.token, r.read.Count+1))
+	})
 	switch {
 	case err != nil || len(r.ready) > 0:
 		return err
@@ -253,7 +259,8 @@ func (r *PartReader) invalidate(ctx context.Context) error {
 	}
 	if record, err := DecodeRecord(e.Data); err == nil {
 		next := record.notStored(causeMissing)
-		if _, swapped, _ := s.Swap(ctx, r.id, e.Version(), driver.Entry{State: driver.Recorded, Token: driver.NewToken(), Data: next.Encode()}); swapped {
+		if _, swapped, _ := s.Swap(ctx, r.id, e.Version(),
+			driver.Entry{State: driver.Recorded, Token: driver.NewToken(), Data: next.Encode()}); swapped {
 			removeParts(ctx, s, r.token, record.Parts.Count)
 		}
 	}

@@ -148,7 +148,9 @@ func LastHop(ctx context.Context, store driver.Store, id driver.ID) (driver.Entr
 
 // decideInChain is like decideExisting, for an operation whose key holds a recorded redirect. The
 // request is either a retry of the original request, a retry of a hop, or the start of a new hop.
-func (l *Ledger) decideInChain(ctx context.Context, rule *policy.Rule, op *policy.Operation, root driver.Entry, record *Record) (_ Decision, claimable *policy.Operation) {
+func (l *Ledger) decideInChain(
+	ctx context.Context, rule *policy.Rule, op *policy.Operation, root driver.Entry, record *Record,
+) (_ Decision, claimable *policy.Operation) {
 	root.ID = op.ID
 	id := hopID(root.ID, op.Target)
 	if record.isOriginalRequest(id, op) {
@@ -292,7 +294,8 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 	if c.op.IsHop() {
 		root := c.op.Ancestors[0]
 		challenge := driver.Entry{State: driver.Recorded, Token: root.Token, TTL: c.ancestorTTL(), Data: []byte("401")}
-		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope), driver.Version{}, challenge); err != nil && !errors.Is(err, driver.ErrFull) {
+		if _, _, err := c.ledger.store.Swap(ctx, challengeID(root, c.op.ReplayScope),
+			driver.Version{}, challenge); err != nil && !errors.Is(err, driver.ErrFull) {
 			return fmt.Errorf("record authentication challenge: %w", err)
 		}
 	}
@@ -315,7 +318,9 @@ func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redire
 // replayRedirect is like Ledger.replay, but for a recorded redirect. If the upstream has rejected
 // the original credentials, the redirect is also replayed to requests with different credentials,
 // with its cookies and body removed.
-func (l *Ledger) replayRedirect(ctx context.Context, op *policy.Operation, found driver.Entry, record *Record) Decision {
+func (l *Ledger) replayRedirect(
+	ctx context.Context, op *policy.Operation, found driver.Entry, record *Record,
+) Decision {
 	d := l.replay(op, found, record)
 	if d.Rejection == nil || d.Rejection.Reason != rejection.ReplayScope || record.NotStored {
 		return d

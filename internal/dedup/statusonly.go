@@ -25,7 +25,8 @@ func (r *Record) reduceFor(rule *policy.Rule) *Record {
 		return r
 	}
 	bare := *r
-	bare.Header, bare.Trailer, bare.Body, bare.Parts, bare.NotStored, bare.Cause = Fields{}, nil, nil, Parts{}, false, ""
+	bare.Header, bare.Trailer, bare.Body, bare.Parts = Fields{}, nil, nil, Parts{}
+	bare.NotStored, bare.Cause = false, ""
 	for name, values := range r.Header {
 		redirects := name == "Location" && PreservesRequest(r.Status)
 		if name == ReconciledHeader || redirects {

@@ -105,7 +105,8 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 				return InProgress(c.rule.Lease)
 			}
 			return l.decide(context.WithoutCancel(ctx), c, found, nil)
-		case found.State != driver.Claimed, queueID == c.op.ID && l.firstPart(ctx, found.Token).State == driver.Recorded:
+		case found.State != driver.Claimed,
+			queueID == c.op.ID && l.firstPart(ctx, found.Token).State == driver.Recorded:
 			l.waiters.share(queueID, q, found, nil)
 		}
 	}

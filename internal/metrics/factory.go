@@ -39,7 +39,9 @@ func (f factory) counter(name, help string) prometheus.Counter {
 // counters returns a counter for each allowed value of label.
 func (f factory) counters(name, help, label string, values ...string) Counters {
 	family := f.counterVec(name, help, label)
-	return Counters{newLabelSet(func(value string) prometheus.Counter { return family.WithLabelValues(value) }, values...)}
+	return Counters{newLabelSet(func(value string) prometheus.Counter {
+		return family.WithLabelValues(value)
+	}, values...)}
 }
 
 func (f factory) gaugeVec(name, help string, labels ...string) *prometheus.GaugeVec {

@@ -59,7 +59,8 @@ func (rs *Router) KeyChanges(after *Router) (changes []Change) {
 	changesKeys := func(old, next *policy.Rule) bool { return len(rs.changedSettings(after, old, next)) > 0 }
 	for _, h := range rs.handovers(after, changesKeys) {
 		isRival := func(other, next *policy.Rule) bool {
-			differs := other.Version != h.Old.Rule.Version || changesKeys(other, h.Old.Rule) || changesKeys(h.Old.Rule, other)
+			differs := other.Version != h.Old.Rule.Version ||
+				changesKeys(other, h.Old.Rule) || changesKeys(h.Old.Rule, other)
 			return next == h.Next.Rule && differs
 		}
 		merged := len(rs.handovers(after, isRival)) > 0
@@ -182,7 +183,9 @@ func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 		}
 		u.RawQuery = query.Encode()
 		for _, method := range a.Methods {
-			requests = append(requests, &http.Request{Method: method, Host: cmp.Or(a.Host, b.Host), URL: u, Header: header})
+			requests = append(requests, &http.Request{
+				Method: method, Host: cmp.Or(a.Host, b.Host), URL: u, Header: header,
+			})
 		}
 	}
 	return requests

@@ -44,13 +44,16 @@ func (rs *Router) addConditional(rt *Route) {
 	rt.patterns = newPatterns()
 	rs.conditional = append(rs.conditional, rt)
 	rt.twin = rs.conditional[slices.IndexFunc(rs.conditional, func(other *Route) bool {
-		return other.Rule.Host == rule.Host && other.Rule.Path == rule.Path && slices.Equal(other.Rule.Methods, rule.Methods)
+		return other.Rule.Host == rule.Host && other.Rule.Path == rule.Path &&
+			slices.Equal(other.Rule.Methods, rule.Methods)
 	})]
 	for name, value := range rule.Query {
 		rt.conditions = append(rt.conditions, rs.parameters.add(field{name: name, value: value}, false))
 	}
 	for name, value := range rule.Headers {
-		rt.conditions = append(rt.conditions, rs.headers.add(field{name: http.CanonicalHeaderKey(name), value: unquote(value)}, true))
+		rt.conditions = append(rt.conditions, rs.headers.add(field{
+			name: http.CanonicalHeaderKey(name), value: unquote(value),
+		}, true))
 	}
 	if len(rule.Query) > 0 {
 		byPath, _ := New([]policy.Rule{withoutConditions(*rule)}) // the caller reports invalid patterns

@@ -24,7 +24,8 @@ var normalizations = []func(string) string{
 }
 
 func isAmbiguous(p string) bool {
-	return strings.Contains(p, "//") || strings.Contains(p, "/.") || strings.Contains(p, ";") || strings.HasSuffix(p, "\n")
+	return strings.Contains(p, "//") || strings.Contains(p, "/.") ||
+		strings.Contains(p, ";") || strings.HasSuffix(p, "\n")
 }
 
 // cleanPath merges slashes and resolves dot segments, as nginx does. It also drops a trailing

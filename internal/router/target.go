@@ -97,7 +97,8 @@ func removeHTTPUpgrades(h http.Header) {
 	for protocol := range strings.SplitSeq(strings.Join(h["Upgrade"], ","), ",") {
 		protocol = strings.TrimSpace(protocol)
 		lower := strings.ToLower(protocol)
-		carriesHTTP := strings.HasPrefix(lower, "h2") || strings.HasPrefix(lower, "http") || strings.HasPrefix(lower, "tls")
+		carriesHTTP := strings.HasPrefix(lower, "h2") ||
+			strings.HasPrefix(lower, "http") || strings.HasPrefix(lower, "tls")
 		if protocol != "" && !carriesHTTP {
 			others = append(others, protocol)
 		}

@@ -33,7 +33,8 @@ func editDistance(a, b string, limit int) int {
 	case limit == 0:
 		return 1
 	}
-	minDist := min(editDistance(a[1:], b, limit-1), editDistance(a, b[1:], limit-1), editDistance(a[1:], b[1:], limit-1))
+	minDist := min(editDistance(a[1:], b, limit-1),
+		editDistance(a, b[1:], limit-1), editDistance(a[1:], b[1:], limit-1))
 	if transposed := min(len(a), len(b)) > 1 && a[0] == b[1] && a[1] == b[0]; transposed {
 		minDist = min(minDist, editDistance(a[2:], b[2:], limit-1))
 	}

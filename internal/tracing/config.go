@@ -65,7 +65,9 @@ func (c Config) parseEndpoint() (collector, error) {
 		}
 		return collector{url: u.String()}, nil
 	case grpcSchemes[u.Scheme] != "" && strings.Trim(u.Path, "/") == "":
-		return collector{grpc: true, url: grpcSchemes[u.Scheme] + net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4317"))}, nil
+		return collector{
+			grpc: true, url: grpcSchemes[u.Scheme] + net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4317")),
+		}, nil
 	}
 	return collector{}, errors.New("is not a valid endpoint; use http://host:4318, https://…, host:4317, grpc://…, or grpcs://…, with no query, and with a path only for HTTP")
 }

@@ -138,7 +138,8 @@ func TraceID(s *Span, r *http.Request) string {
 	case s != nil:
 		parent = s.span.SpanContext()
 	case len(r.Header["Traceparent"]) == 1:
-		parent = trace.SpanContextFromContext(propagation.TraceContext{}.Extract(context.Background(), propagation.HeaderCarrier(r.Header)))
+		parent = trace.SpanContextFromContext(propagation.TraceContext{}.Extract(context.Background(),
+			propagation.HeaderCarrier(r.Header)))
 	}
 	if !parent.HasTraceID() {
 		return ""

@@ -39,7 +39,8 @@ func New(cfg Config, version string, log *zap.Logger) (*Tracer, error) {
 	ctx := context.Background()
 	res, err := resource.New(ctx,
 		resource.WithTelemetrySDK(),
-		resource.WithAttributes(attribute.String("service.name", "idemproxy"), attribute.String("service.version", version)),
+		resource.WithAttributes(attribute.String("service.name", "idemproxy"),
+			attribute.String("service.version", version)),
 		resource.WithFromEnv(),
 	)
 	if err != nil {

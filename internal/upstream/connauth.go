@@ -55,7 +55,9 @@ func clientOf(req *http.Request) *clientConn {
 // on such a connection are served as the same user.
 func IsConnectionAuth(values []string) bool {
 	for _, value := range values {
-		for scheme := range strings.FieldsFuncSeq(value, func(r rune) bool { return r == ' ' || r == '\t' || r == ',' }) {
+		for scheme := range strings.FieldsFuncSeq(value, func(r rune) bool {
+			return r == ' ' || r == '\t' || r == ','
+		}) {
 			if strings.EqualFold(scheme, "NTLM") || strings.EqualFold(scheme, "Negotiate") {
 				return true
 			}

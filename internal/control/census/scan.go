@@ -32,7 +32,8 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 	cursor, renewed := s.cursor, time.Now()
 	for failures := 0; failures < maxAttempts; {
 		start, pause := time.Now(), pollInterval
-		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor, pageSize); errors.Is(err, driver.ErrInvalidCursor) {
+		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor,
+			pageSize); errors.Is(err, driver.ErrInvalidCursor) {
 			cursor = "" // a version with another format has stored it
 		} else if err != nil {
 			failures++

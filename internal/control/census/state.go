@@ -53,7 +53,9 @@ func decode(e driver.Entry) state {
 	}
 	finished := time.Now().Add(e.TTL - retention)
 	load := func(c storedCount) Count { return Count{c.Keys, finished.Add(-c.Age)} }
-	return state{Summary{finished, convert(stored.Result, load)}, stored.Cursor, convert(stored.Found, load), stored.Seen}
+	return state{
+		Summary{finished, convert(stored.Result, load)}, stored.Cursor, convert(stored.Found, load), stored.Seen,
+	}
 }
 
 // convert applies f to each route's count. It returns nil only if counts is nil.

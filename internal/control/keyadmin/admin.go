@@ -172,7 +172,9 @@ func (k Admin) Resolve(ctx context.Context, r Resolution) (ResolveResult, error)
 	var err error
 	for _, seen := range r.Keys {
 		var old KeyDetails
-		old, err = k.replace(ctx, seen.ID, r.DryRun, func(e driver.Entry, current KeyDetails) (driver.Entry, error) { return r.replacement(seen, e, current) })
+		old, err = k.replace(ctx, seen.ID, r.DryRun, func(e driver.Entry, current KeyDetails) (driver.Entry, error) {
+			return r.replacement(seen, e, current)
+		})
 		if err == nil {
 			done.Resolved++
 			action.add(old)
@@ -236,7 +238,9 @@ func (k Admin) Remove(ctx context.Context, seen KeyRef) (KeyDetails, error) {
 // replace replaces the entry at id with the entry that next computes from it. It returns the
 // details of the old entry, or ErrKeyChanged if the entry changes concurrently. A dry run
 // stops before the write.
-func (k Admin) replace(ctx context.Context, id driver.ID, dryRun bool, next func(driver.Entry, KeyDetails) (driver.Entry, error)) (KeyDetails, error) {
+func (k Admin) replace(
+	ctx context.Context, id driver.ID, dryRun bool, next func(driver.Entry, KeyDetails) (driver.Entry, error),
+) (KeyDetails, error) {
 	e, err := dedup.LastHop(ctx, k.Store, id)
 	if err != nil {
 		return KeyDetails{}, fmt.Errorf("read key: %w", err)

@@ -27,7 +27,10 @@ const (
 )
 
 var (
-	keyColumns      = []string{"key_hash", "since", "state", "cause", "route", "instance", "method", "path", "request_id", "reference", "reference_inexact"}
+	keyColumns = []string{
+		"key_hash", "since", "state", "cause", "route", "instance",
+		"method", "path", "request_id", "reference", "reference_inexact",
+	}
 	operatorColumns = []string{"outcome", "response_status", "response_headers", "response_body"} // empty in an export
 	requiredColumns = []string{"key_hash", "since", "state", "cause", "outcome"}
 )
@@ -43,7 +46,10 @@ func WriteCSV(w io.Writer, keys []KeyDetails) error {
 			since = k.Since.UTC().Format("2006-01-02T15:04:05.000Z")
 		}
 		unreliable := k.ReferenceUnreliable || escapeCell(k.Reference) != k.Reference
-		row := []string{string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method, k.Path, k.RequestID, k.Reference, strconv.FormatBool(unreliable)}
+		row := []string{
+			string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method,
+			k.Path, k.RequestID, k.Reference, strconv.FormatBool(unreliable),
+		}
 		for i := range row {
 			row[i] = escapeCell(row[i])
 		}
@@ -199,7 +205,8 @@ func parseResponse(status, headers, body string) (*ManualResponse, error) {
 		}
 		r.Header[name] = append(r.Header[name], strings.TrimSpace(value))
 	}
-	if err := r.Validate(map[string]string{"status": "response_status", "header": "response_headers", "body": "response_body"}); err != nil {
+	cells := map[string]string{"status": "response_status", "header": "response_headers", "body": "response_body"}
+	if err := r.Validate(cells); err != nil {
 		return nil, err
 	}
 	return r, nil

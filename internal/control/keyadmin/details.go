@@ -38,7 +38,9 @@ type KeyDetails struct {
 
 // details decodes e.
 func details(e driver.Entry) KeyDetails {
-	k := KeyDetails{ID: e.ID, State: dedup.KeyStateOf(e.State), Size: e.Size, LeaseLeft: seconds(e.Lease), TTLLeft: seconds(e.TTL)}
+	k := KeyDetails{
+		ID: e.ID, State: dedup.KeyStateOf(e.State), Size: e.Size, LeaseLeft: seconds(e.Lease), TTLLeft: seconds(e.TTL),
+	}
 	if e.State == driver.Free {
 		return k
 	}

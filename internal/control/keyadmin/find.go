@@ -16,7 +16,9 @@ type Match struct {
 }
 
 // Find reads each candidate with show and returns those that have an entry.
-func Find(ctx context.Context, show func(context.Context, driver.ID) (KeyDetails, error), candidates []policy.Candidate) ([]Match, error) {
+func Find(
+	ctx context.Context, show func(context.Context, driver.ID) (KeyDetails, error), candidates []policy.Candidate,
+) ([]Match, error) {
 	matches := []Match{}
 	for _, c := range candidates {
 		key, err := show(ctx, c.ID)

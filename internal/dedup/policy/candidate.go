@@ -27,7 +27,8 @@ func (r *Rule) CandidateIDs(key string, header Header) ([]Candidate, *rejection.
 	if r.Identity.JWT.Claim != "" {
 		return nil, rejection.New(rejection.InvalidIdentity, "This route identifies clients by bearer token, so a key can be looked up only by its key_hash or reference.")
 	}
-	if r.scopesByPath() || slices.ContainsFunc(r.Identity.From, func(s selector.Selector) bool { return !s.InHeader() }) {
+	if r.scopesByPath() ||
+		slices.ContainsFunc(r.Identity.From, func(s selector.Selector) bool { return !s.InHeader() }) {
 		return nil, rejection.New(rejection.InvalidIdentity, "The scope of this route's keys depends on the request's URL or body, so a key can be looked up only by its key_hash or reference.")
 	}
 	scope, rejected := r.Scope(header, nil)
@@ -68,7 +69,9 @@ func (r *Rule) derivations(value string) (keys []selector.Match) {
 		key.Value = value
 		if key.Kind == selector.KindJSON { // see selector.JSONAt
 			if v := jsontext.Value(value); v.Kind() == '0' && v.IsValid() {
-				keys = append(keys, selector.Match{Kind: key.Kind, Name: key.Name, Value: value, Description: key.Description + " (a number)"})
+				keys = append(keys, selector.Match{
+					Kind: key.Kind, Name: key.Name, Value: value, Description: key.Description + " (a number)",
+				})
 			}
 			key.Value = `"` + value
 		}

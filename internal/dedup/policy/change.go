@@ -33,7 +33,12 @@ func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
 		{"scope_by_path", otherScopeByPath || r.pathScopeShape() != next.pathScopeShape()},
 		{"scope_by_route", otherScope && byRoute},
 		{"key_from", !slices.EqualFunc(sources, next.KeyFrom[:min(len(sources), len(next.KeyFrom))], sameSource)},
-		{"fingerprint", r.keyedByFingerprint() && !reflect.DeepEqual([]any{r.Fingerprint, r.Query, r.Headers}, []any{next.Fingerprint, next.Query, next.Headers})},
+		{
+			"fingerprint",
+			r.keyedByFingerprint() &&
+				!reflect.DeepEqual([]any{r.Fingerprint, r.Query, r.Headers},
+					[]any{next.Fingerprint, next.Query, next.Headers}),
+		},
 	} {
 		if s.changed {
 			settings = append(settings, s.name)
@@ -138,7 +143,8 @@ func (r *Rule) BreaksReplay(next *Rule) string {
 	case r.hasNewVersion(next):
 		// the new version uses different IDs, so the old record is never read
 		return ""
-	case len(next.ReplayScopeHeaders) > 0 && !slices.EqualFunc(r.ReplayScopeHeaders, next.ReplayScopeHeaders, strings.EqualFold):
+	case len(next.ReplayScopeHeaders) > 0 &&
+		!slices.EqualFunc(r.ReplayScopeHeaders, next.ReplayScopeHeaders, strings.EqualFold):
 		return "replay_scope_headers"
 	case !r.Fingerprint.Enabled || !next.Fingerprint.Enabled:
 		// Without fingerprinting, the fingerprint is zero, which matches any other fingerprint.
@@ -157,7 +163,8 @@ func (r *Rule) BreaksReplay(next *Rule) string {
 // equivalent reports whether two enabled rules give every request the same fingerprint.
 func (f *FingerprintRule) equivalent(other *FingerprintRule) bool {
 	sameContent := f.Body == other.Body && sameElements(f.Parts, other.Parts) && sameElements(f.Ignore, other.Ignore)
-	return sameContent && slices.EqualFunc(f.Headers, other.Headers, strings.EqualFold) && slices.Equal(f.Cookies, other.Cookies)
+	return sameContent && slices.EqualFunc(f.Headers, other.Headers, strings.EqualFold) &&
+		slices.Equal(f.Cookies, other.Cookies)
 }
 
 func sameElements[T ~string](a, b []T) bool {

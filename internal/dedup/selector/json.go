@@ -98,7 +98,8 @@ func descend(pointers []string, step string) (named bool, below []string) {
 // The input must be valid JSON. Each yielded value is valid only until the next iteration.
 func JSONEntries(value jsontext.Value) iter.Seq2[string, jsontext.Value] {
 	return func(yield func(string, jsontext.Value) bool) {
-		d := jsontext.NewDecoder(bytes.NewBuffer(value), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+		d := jsontext.NewDecoder(bytes.NewBuffer(value),
+			jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 		open, err := d.ReadToken()
 		kind := open.Kind()
 		for i := 0; err == nil && d.PeekKind() != kind+2; i++ { // in ASCII, '{'+2 is '}' and '['+2 is ']'

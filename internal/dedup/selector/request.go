@@ -58,7 +58,8 @@ func (req Request) OverridesMethod() bool {
 func hasOtherMethod(form []byte, method string) bool {
 	for field := range bytes.FieldsFuncSeq(form, func(c rune) bool { return c == '&' || c == ';' }) {
 		escaped, value, _ := bytes.Cut(field, []byte("="))
-		if name, _ := url.QueryUnescape(string(escaped)); methodParameter.MatchString(name) && !strings.EqualFold(string(value), method) {
+		name, _ := url.QueryUnescape(string(escaped))
+		if methodParameter.MatchString(name) && !strings.EqualFold(string(value), method) {
 			return true
 		}
 	}

@@ -77,7 +77,9 @@ const maxMemoryWait = 30 * time.Second
 // ReadResponse reads up to limit bytes of the body of res. If memory runs out, it waits for up to
 // half of timeLeft, so that time remains for reading. After that, it returns the bytes read so far
 // and false.
-func (m *Memory) ReadResponse(ctx context.Context, res *http.Response, limit int64, timeLeft time.Duration) (body []byte, fits bool, err error) {
+func (m *Memory) ReadResponse(
+	ctx context.Context, res *http.Response, limit int64, timeLeft time.Duration,
+) (body []byte, fits bool, err error) {
 	deadline := time.Now().Add(min(maxMemoryWait, timeLeft/2))
 	body, err = m.bodies.ReadResponse(ctx, deadline, res.Body, res.ContentLength, limit)
 	if errors.Is(err, limits.ErrFull) {

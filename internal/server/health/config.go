@@ -47,6 +47,7 @@ func (c Config) Validate() setting.Errors {
 		errs.RequireListenAddress("listen", c.Listen, `":9090" or "127.0.0.1:9090"`)
 	}
 	requirements := []StoreRequirement{RequireStoreAtStartup, RequireStoreAlways, RequireStoreNever}
-	errs.Require(slices.Contains(requirements, c.ReadyRequiresStore), "ready_requires_store", "must be \"startup\", true, or false")
+	errs.Require(slices.Contains(requirements, c.ReadyRequiresStore),
+		"ready_requires_store", "must be \"startup\", true, or false")
 	return errs
 }

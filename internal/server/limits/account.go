@@ -215,7 +215,8 @@ func (l *Limits) ensureCapacity(n int64, share Share) bool {
 // after disconnecting stalled clients. l.mu must be held.
 func (l *Limits) borrow(n int64, share Share) bool {
 	excess := min(l.reserved, int64(l.config.MaxBufferedBytes)) - l.bodyLimit(n)
-	return excess <= 0 || l.reclaim(&l.byBuffers, excess, longPatience) || l.reclaim(&l.byBytes, excess, share.patience())
+	return excess <= 0 || l.reclaim(&l.byBuffers, excess, longPatience) ||
+		l.reclaim(&l.byBytes, excess, share.patience())
 }
 
 // The log messages about client memory. New requests get 503 once it is exhausted.

@@ -30,7 +30,9 @@ func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 // While memory is plentiful, the reservation grows with the response. Otherwise, ReadResponse waits
 // for all that the response may need in one step, because concurrent responses could deadlock if
 // each waited for memory held by another. In the end, only the response's real size stays reserved.
-func (r *Reservation) ReadResponse(ctx context.Context, deadline time.Time, body io.Reader, length, limit int64) ([]byte, error) {
+func (r *Reservation) ReadResponse(
+	ctx context.Context, deadline time.Time, body io.Reader, length, limit int64,
+) ([]byte, error) {
 	var used int64
 	before, expected := r.bytes, length
 	if expected < 0 || expected >= limit {

@@ -38,7 +38,9 @@ func serverTLS(c TLS, report livefile.Reporter) (*tls.Config, error) {
 	if c.ClientCAFile == "" {
 		return config, nil
 	}
-	pool, err := livefile.New(report, func() (*x509.CertPool, error) { return setting.ReadCertPool(c.ClientCAFile) }, c.ClientCAFile)
+	pool, err := livefile.New(report, func() (*x509.CertPool, error) {
+		return setting.ReadCertPool(c.ClientCAFile)
+	}, c.ClientCAFile)
 	if err != nil {
 		return nil, fmt.Errorf("server.tls: %w", err)
 	}

@@ -45,7 +45,9 @@ func (d *Detector) Conditions() []health.Condition {
 			outage = earlier(outage, health.Condition{Code: "upstream_down", Since: h.since, Detail: "the upstream fails its probe, so new keys wait and stay free"})
 		}
 		if advice := d.advice(h); advice != "" {
-			probe = earlier(probe, health.Condition{Code: "probe", Since: cmp.Or(h.lastFailure, h.since), Detail: advice})
+			probe = earlier(probe, health.Condition{
+				Code: "probe", Since: cmp.Or(h.lastFailure, h.since), Detail: advice,
+			})
 		}
 	}
 	return slices.DeleteFunc([]health.Condition{outage, probe}, func(c health.Condition) bool { return c.Code == "" })

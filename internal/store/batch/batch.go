@@ -81,7 +81,10 @@ type call[T any] struct {
 // New returns a Batcher that runs at most maxInFlight Senders concurrently, each with the given
 // timeout.
 func New[T any](maxInFlight int, timeout time.Duration, send Sender[T]) *Batcher[T] {
-	return &Batcher[T]{send: send, timeout: Timeout{Duration: timeout}, maxInFlight: max(maxInFlight, 1), fastest: timeout, wake: make(chan struct{})}
+	return &Batcher[T]{
+		send: send, timeout: Timeout{Duration: timeout},
+		maxInFlight: max(maxInFlight, 1), fastest: timeout, wake: make(chan struct{}),
+	}
 }
 
 // Do passes value to a Sender and waits for that Sender to return.

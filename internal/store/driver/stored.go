@@ -32,7 +32,10 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 	if !s.Alive(now) {
 		s = &Stored{}
 	}
-	updated := Stored{State: next.State, Token: cmp.Or(next.Token, expected.Token), LeaseEnd: s.LeaseEnd, Expiry: s.Expiry, Data: s.Data}
+	updated := Stored{
+		State: next.State, Token: cmp.Or(next.Token, expected.Token),
+		LeaseEnd: s.LeaseEnd, Expiry: s.Expiry, Data: s.Data,
+	}
 	switch {
 	case next.IsDelete():
 		updated = Stored{}
@@ -92,7 +95,9 @@ func (s *Stored) Entry(id ID, now int64) Entry {
 	if !s.Alive(now) {
 		return Entry{}
 	}
-	e := Entry{ID: id, State: s.state(now), Token: s.Token, TTL: millis(s.Expiry - now), Data: s.Data, Size: len(s.Data)}
+	e := Entry{
+		ID: id, State: s.state(now), Token: s.Token, TTL: millis(s.Expiry - now), Data: s.Data, Size: len(s.Data),
+	}
 	if e.State == Claimed {
 		e.Lease = millis(s.LeaseEnd - now)
 	}

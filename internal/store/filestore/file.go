@@ -78,7 +78,8 @@ func openError(path string, err error) error {
 	switch {
 	case errors.Is(err, boltErrors.ErrTimeout):
 		return fmt.Errorf("%s %w", path, ErrInUse)
-	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid), errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
+	case errors.Is(err, driver.ErrUnreadable), errors.Is(err, boltErrors.ErrInvalid),
+		errors.Is(err, boltErrors.ErrChecksum), errors.Is(err, boltErrors.ErrVersionMismatch):
 		return fmt.Errorf("%s is corrupt or has an unsupported format; restore a backup, or move the file aside (the requests recorded in it may then be executed again): %w", path, err)
 	default:
 		return fmt.Errorf("open %s: %w", path, err)
@@ -152,7 +153,9 @@ func (f *file) deleteSkipped(now int64) error {
 		switch {
 		case isFull(err) && f.isUnchanged():
 			return f.db.View(func(tx *bbolt.Tx) error {
-				return tx.Bucket([]byte(bucketName)).ForEach(func(k, v []byte) error { return f.add(k, v, math.MinInt64) })
+				return tx.Bucket([]byte(bucketName)).ForEach(func(k, v []byte) error {
+					return f.add(k, v, math.MinInt64)
+				})
 			})
 		case err != nil:
 			return err

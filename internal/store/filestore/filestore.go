@@ -116,7 +116,9 @@ func makeDir(path string) error {
 
 // Swap implements driver.Store. An attempt to claim an ID that already has an entry only reads the
 // file, so it does not wait for the writer goroutine.
-func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *Store) Swap(
+	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry,
+) (driver.Entry, bool, error) {
 	if expected == (driver.Version{}) {
 		stored, err := s.read(ctx, id)
 		if err != nil {
@@ -190,7 +192,9 @@ func (s *Store) readError(err error) error {
 // List implements driver.Store. Entries are numbered in the order in which they were written, and
 // the cursor is the number of the last entry examined. An entry that changes during the iteration
 // gets a higher number, so it may be returned again.
-func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) (page []driver.Entry, next string, err error) {
+func (s *Store) List(
+	ctx context.Context, filter driver.State, cursor string, limit int,
+) (page []driver.Entry, next string, err error) {
 	f, err := s.begin(ctx)
 	if err != nil {
 		return nil, "", err

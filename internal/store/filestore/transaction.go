@@ -49,7 +49,10 @@ func (f *file) transact(now int64, fn func(*transaction)) error {
 			return err
 		}
 		defer func() { _ = tx.Rollback() }()
-		t := transaction{Tx: tx, file: f, entries: tx.Bucket([]byte(bucketName)), now: now, changed: map[digest]position{}, large: map[uint64]int{}}
+		t := transaction{
+			Tx: tx, file: f, entries: tx.Bucket([]byte(bucketName)), now: now,
+			changed: map[digest]position{}, large: map[uint64]int{},
+		}
 		t.entries.FillPercent = 0.9 // entries are appended, so pages can be nearly full
 		fn(&t)
 		if t.err != nil || !t.dirty {

@@ -30,7 +30,8 @@ func (i Incident) String() string {
 	if i.From.IsZero() {
 		return "the store may have lost every key written before " + i.To.UTC().Format(time.RFC3339)
 	}
-	return "the store lost keys written between " + i.From.UTC().Format(time.RFC3339) + " and " + i.To.UTC().Format(time.RFC3339)
+	return "the store lost keys written between " +
+		i.From.UTC().Format(time.RFC3339) + " and " + i.To.UTC().Format(time.RFC3339)
 }
 
 // Advice describes an open incident, and tells the operator what to do.
@@ -83,7 +84,9 @@ func Acknowledge(ctx context.Context, store driver.Store) (Incident, error) {
 	i.Acknowledged = true
 	data, _ := json.Marshal(i) // the times were decoded from JSON
 	// Keep the entry for as long as another instance can still report the same loss.
-	_, swapped, err := store.Swap(ctx, incidentID, e.Version(), driver.Entry{State: driver.Recorded, Token: driver.NewToken(), TTL: retention, Data: data})
+	_, swapped, err := store.Swap(ctx, incidentID, e.Version(), driver.Entry{
+		State: driver.Recorded, Token: driver.NewToken(), TTL: retention, Data: data,
+	})
 	if err == nil && !swapped {
 		err = errors.New("the data loss changed concurrently; check the status and try again")
 	}

@@ -113,8 +113,12 @@ func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	return loss, !mayHaveExpired && !reported
 }
 
-func (m *marker) write(ctx context.Context, expected driver.Version, token driver.Token, counter int, at time.Time) (driver.Entry, bool, error) {
-	next := driver.Entry{State: driver.Recorded, Token: token, TTL: retention, Data: fmt.Append(nil, counter, at.UnixMilli())}
+func (m *marker) write(
+	ctx context.Context, expected driver.Version, token driver.Token, counter int, at time.Time,
+) (driver.Entry, bool, error) {
+	next := driver.Entry{
+		State: driver.Recorded, Token: token, TTL: retention, Data: fmt.Append(nil, counter, at.UnixMilli()),
+	}
 	found, swapped, err := m.store.Swap(ctx, m.id, expected, next)
 	if err != nil {
 		return driver.Entry{}, false, err

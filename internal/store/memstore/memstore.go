@@ -45,7 +45,9 @@ func Open(c Config) *Store {
 }
 
 // Swap implements driver.Store.
-func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+func (s *Store) Swap(
+	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry,
+) (driver.Entry, bool, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return driver.Entry{}, false, err
 	}
@@ -72,7 +74,9 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 
 // List implements driver.Store. A page consists of whole shards, and the cursor is the next shard's
 // index.
-func (s *Store) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s *Store) List(
+	ctx context.Context, filter driver.State, cursor string, limit int,
+) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return nil, "", err
 	}

@@ -29,7 +29,9 @@ func (s *shard) get(id driver.ID, d digest) driver.Entry {
 
 // swap applies a Swap to the shard. The last result is false if the store has no capacity for the
 // entry.
-func (s *shard) swap(id driver.ID, d digest, expected driver.Version, next driver.Entry) (found driver.Entry, change driver.Change, fits bool) {
+func (s *shard) swap(
+	id driver.ID, d digest, expected driver.Version, next driver.Entry,
+) (found driver.Entry, change driver.Change, fits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	it, exists := s.items[d]
@@ -120,14 +122,20 @@ type item struct {
 func newItem(id driver.ID, it driver.Stored) item {
 	b := make([]byte, 0, len(id)+len(it.Token)+len(it.Data))
 	b = append(append(append(b, id...), it.Token...), it.Data...)
-	return item{bytes: b, leaseEnd: it.LeaseEnd, expiry: it.Expiry, idLength: uint16(len(id)), tokenLength: uint8(len(it.Token)), state: it.State}
+	return item{
+		bytes: b, leaseEnd: it.LeaseEnd, expiry: it.Expiry, idLength: uint16(len(id)),
+		tokenLength: uint8(len(it.Token)), state: it.State,
+	}
 }
 
 func (it item) id() []byte { return it.bytes[:it.idLength] }
 
 func (it item) stored() driver.Stored {
 	data := int(it.idLength) + int(it.tokenLength)
-	return driver.Stored{State: it.state, Token: driver.Token(it.bytes[it.idLength:data]), LeaseEnd: it.leaseEnd, Expiry: it.expiry, Data: it.bytes[data:]}
+	return driver.Stored{
+		State: it.state, Token: driver.Token(it.bytes[it.idLength:data]),
+		LeaseEnd: it.leaseEnd, Expiry: it.expiry, Data: it.bytes[data:],
+	}
 }
 
 // size returns the number of bytes that the item counts toward Config.MaxBytes.

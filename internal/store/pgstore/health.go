@@ -87,7 +87,8 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 		replication = "asynchronous"
 		warnings = append(warnings, "PostgreSQL forgets recent keys in a failover: synchronous_standby_names is empty")
 	}
-	return slices.Insert(settings, 0, fmt.Sprintf("fsync %s, no eviction, replication %s", fsync, replication)), warnings, nil
+	return slices.Insert(settings, 0,
+		fmt.Sprintf("fsync %s, no eviction, replication %s", fsync, replication)), warnings, nil
 }
 
 // checkServer returns warnings about server settings that can cause lost or duplicate claims, and

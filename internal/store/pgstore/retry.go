@@ -31,7 +31,9 @@ var (
 // whether its transaction may have reached the server. run retries after transient failures and
 // when an attempt is inconclusive or blocked. The error wraps driver.ErrNotApplied only if it is
 // certain that no attempt was applied.
-func (s *Store) run(ctx context.Context, attempt func(context.Context) (sent bool, err error), read func() error) error {
+func (s *Store) run(
+	ctx context.Context, attempt func(context.Context) (sent bool, err error), read func() error,
+) error {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return err
 	}
@@ -92,7 +94,8 @@ func (s *Store) migrate(ctx context.Context) error {
 	done := s.migration.DoChan("", func() (any, error) {
 		ctx, cancel := context.WithTimeout(s.ctx, migrationTimeout)
 		defer cancel()
-		_, err := s.pool.Exec(ctx, sqlBegin+";"+sqlSearchPath+";"+s.sql.migrate+"COMMIT", pgx.QueryExecModeSimpleProtocol)
+		_, err := s.pool.Exec(ctx, sqlBegin+";"+sqlSearchPath+";"+s.sql.migrate+"COMMIT",
+			pgx.QueryExecModeSimpleProtocol)
 		return nil, err
 	})
 	select {

@@ -144,8 +144,9 @@ func newStatements(table string, lockTimeout time.Duration) statements {
 	r := nameReplacer(table)
 	const text, small, big, bytes = pgtype.TextArrayOID, pgtype.Int2ArrayOID, pgtype.Int8ArrayOID, pgtype.ByteaArrayOID
 	return statements{
-		migrate:  r.Replace(sqlMigrate),
-		list:     newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID, pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID, pgtype.BoolOID),
+		migrate: r.Replace(sqlMigrate),
+		list: newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID,
+			pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID, pgtype.BoolOID),
 		purge:    newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
 		check:    newStatement("check", r.Replace(sqlCheck)),
 		inspect:  newStatement("inspect", sqlInspect),
@@ -170,6 +171,7 @@ func Schema(name string) string {
 // the user, and behind a pooler another client may have changed it.
 func nameReplacer(table string) *strings.Replacer {
 	schema, name, _ := strings.Cut(table, ".")
-	return strings.NewReplacer("{schema}", pgx.Identifier{schema}.Sanitize(), "{unfinished}", pgx.Identifier{name + "_unfinished"}.Sanitize(),
+	return strings.NewReplacer("{schema}", pgx.Identifier{schema}.Sanitize(),
+		"{unfinished}", pgx.Identifier{name + "_unfinished"}.Sanitize(),
 		"{table}", pgx.Identifier{schema, name}.Sanitize(), "{index}", pgx.Identifier{name + "_expires_at"}.Sanitize())
 }

@@ -46,7 +46,8 @@ func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry
 	in.ttl = driver.Millis(next.TTL)
 	if expected.State != driver.Free && partial {
 		in.value = string(next.Data)
-		return in.with(&in.expected, encodeVersion(version), &in.ttl, &in.value, driver.Millis(next.Lease), next.Data == nil), nil
+		return in.with(&in.expected, encodeVersion(version), &in.ttl,
+			&in.value, driver.Millis(next.Lease), next.Data == nil), nil
 	}
 	var margin int64
 	if claims {

@@ -76,7 +76,9 @@ const listTimeouts = 3
 
 // scan runs one SCAN, and returns the entries for the keys that it finds. With skipRecorded, it may
 // omit recorded responses, which make up most of the data.
-func (s *Store) scan(ctx context.Context, at cursor, limit int, skipRecorded bool) (page []driver.Entry, next cursor, err error) {
+func (s *Store) scan(
+	ctx context.Context, at cursor, limit int, skipRecorded bool,
+) (page []driver.Entry, next cursor, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
 		return nil, next, err

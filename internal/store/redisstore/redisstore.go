@@ -71,7 +71,9 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 // Swap implements driver.Store. If Config.WaitReplicas is set, a claim, record, or removal takes a
 // second round trip. Swap rejects new claims on a master that failed its configuration check, but
 // still allows all other changes.
-func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
+func (s *Store) Swap(
+	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry,
+) (found driver.Entry, swapped bool, err error) {
 	ctx, cancel := s.timeout.Apply(ctx)
 	defer cancel()
 	swap, err := s.newSwap(id, expected, next)
@@ -109,7 +111,9 @@ func (s *Store) Swap(ctx context.Context, id driver.ID, expected driver.Version,
 
 // conflict finishes a swap whose script replied with an entry that does not have the expected
 // version.
-func (s *Store) conflict(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry, reply any) (found driver.Entry, swapped bool, err error) {
+func (s *Store) conflict(
+	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry, reply any,
+) (found driver.Entry, swapped bool, err error) {
 	found, err = decode(id, reply)
 	if err == nil {
 		found, err = s.withData(ctx, id, found)

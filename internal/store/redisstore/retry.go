@@ -138,7 +138,8 @@ func isNotApplied(err error) bool {
 	}
 	var file *fs.PathError // a PathError means that the password file could not be read
 	return dialFailed(err) || gotNoConnection(err) || errors.Is(err, batch.ErrNotSent) ||
-		errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted) || errors.Is(err, redis.ErrClosed) ||
+		errors.Is(err, redis.ErrPoolTimeout) ||
+		errors.Is(err, redis.ErrPoolExhausted) || errors.Is(err, redis.ErrClosed) ||
 		errors.As(err, &file)
 }
 

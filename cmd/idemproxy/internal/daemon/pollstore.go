@@ -35,7 +35,9 @@ func (s *pollStore) Get(ctx context.Context, id driver.ID) (e driver.Entry, err 
 }
 
 // Swap implements driver.Store.
-func (s *pollStore) Swap(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) (found driver.Entry, swapped bool, err error) {
+func (s *pollStore) Swap(
+	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry,
+) (found driver.Entry, swapped bool, err error) {
 	err = s.inTurn(ctx, func() error {
 		found, swapped, err = s.Store.Swap(ctx, id, expected, next)
 		return err

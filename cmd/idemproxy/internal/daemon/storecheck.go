@@ -34,7 +34,9 @@ type storeCheck struct {
 // checkStore checks the store's configuration at startup. It returns an error only if it finds that
 // the store can lose acknowledged writes and the proxy is not configured to accept that risk.
 func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
-	check := &storeCheck{store: s, metrics: m, log: log, capacity: &capacityWatch{metrics: m, log: log, since: map[string]time.Time{}}}
+	check := &storeCheck{
+		store: s, metrics: m, log: log, capacity: &capacityWatch{metrics: m, log: log, since: map[string]time.Time{}},
+	}
 	warnings, err := store.Check(ctx, s)
 	if errors.Is(err, driver.ErrUnsafe) {
 		return nil, err

@@ -65,7 +65,8 @@ func acknowledgeShared(cmd *cobra.Command, settings store.Config) error {
 	return withStore(settings, func(admin keyadmin.Admin) error {
 		for deadline := time.Now().Add(lossTimeout); ; {
 			err := acknowledge(cmd, admin)
-			if !errors.Is(err, marker.ErrNoIncident) || time.Now().After(deadline) || !task.Sleep(cmd.Context(), 250*time.Millisecond) {
+			if !errors.Is(err, marker.ErrNoIncident) || time.Now().After(deadline) ||
+				!task.Sleep(cmd.Context(), 250*time.Millisecond) {
 				return err
 			}
 		}

@@ -26,7 +26,8 @@ func NewServer(out io.Writer) *http.Server {
 	mux := http.NewServeMux()
 	(&paymentsAPI{out: out}).register(mux)
 	(&llmAPI{requests: map[string]int{}}).register(mux)
-	for path, file := range map[string]string{"/{$}": "payments.html", "/stream": "stream.html", "/demo.css": "demo.css"} {
+	files := map[string]string{"/{$}": "payments.html", "/stream": "stream.html", "/demo.css": "demo.css"}
+	for path, file := range files {
 		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, r *http.Request) { http.ServeFileFS(w, r, pages, "pages/"+file) })
 	}
 	return &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
@@ -87,7 +88,8 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.Pattern == exactlyOncePattern {
 		p.operation = r.Header.Get("Idempotency-Operation")
-		p.digest = sha256.Sum256(fmt.Appendf(nil, "%q %q %d %q", r.Header.Get("X-Account"), r.RequestURI, p.Amount, p.Reference))
+		p.digest = sha256.Sum256(fmt.Appendf(nil, "%q %q %d %q",
+			r.Header.Get("X-Account"), r.RequestURI, p.Amount, p.Reference))
 	}
 	charged, isFirst := a.commit(p)
 	if charged.digest != p.digest {
@@ -108,7 +110,9 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 func (a *paymentsAPI) commit(p payment) (charged payment, isFirst bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if i := slices.IndexFunc(a.recent, func(old payment) bool { return p.operation != "" && old.operation == p.operation }); i >= 0 {
+	if i := slices.IndexFunc(a.recent, func(old payment) bool {
+		return p.operation != "" && old.operation == p.operation
+	}); i >= 0 {
 		return a.recent[i], false
 	}
 	p.ID = "pay_" + strings.ToLower(rand.Text()[:10])
