@@ -58,7 +58,7 @@ func (x failClosed) beforeWait(d dedup.Decision, o admission.Obstacle) (dedup.De
 		return d, admission.None
 	}
 	if o == admission.Backlog {
-		if err := x.waits.BacklogError(); err != nil {
+		if err := x.waits.TryTurnWhileClaimsFail(); err != nil {
 			return dedup.StoreFailure(err), admission.None
 		}
 	}

@@ -39,6 +39,16 @@ func (m *Memory) TryTakeSlot() bool {
 	return m.hasSlot
 }
 
+// lendSlot lets another request use the slot during a wait, in which this one counts toward the
+// limit on waiting requests instead. It returns nil if that limit is reached. hasSlot stays set,
+// because retake always succeeds, even if that exceeds max_concurrent for a while.
+func (m *Memory) lendSlot(reason limits.WaitReason) (retake func()) {
+	if !m.bodyRead { // an unguarded request has no slot
+		return func() {}
+	}
+	return m.bodies.BeginWaiting(reason)
+}
+
 func (m *Memory) freeSlot() {
 	if m.hasSlot {
 		m.hasSlot = false

@@ -18,9 +18,9 @@ func (w *Waits) enterAfterPause() *rejection.Rejection {
 	return nil
 }
 
-// awaitResume waits until any pause ends or recheck fires. It returns a rejection if the client
+// awaitResume waits until any pause ends or limit fires. It returns a rejection if the client
 // disconnects, too many requests are waiting, or the proxy shuts down.
-func (w *Waits) awaitResume(recheck <-chan time.Time) *rejection.Rejection {
+func (w *Waits) awaitResume(limit <-chan time.Time) *rejection.Rejection {
 	paused, client, serving := w.controller.Pauses.Current(), w.request.Context(), w.controller.Serving
 	if paused == nil {
 		return nil
@@ -32,7 +32,7 @@ func (w *Waits) awaitResume(recheck <-chan time.Time) *rejection.Rejection {
 	defer end()
 	select {
 	case <-paused.Done():
-	case <-recheck:
+	case <-limit:
 	case <-client.Done():
 	case <-serving.Done():
 	}

@@ -23,7 +23,7 @@ type Obstacle string
 const (
 	None      Obstacle = ""
 	Pause     Obstacle = metrics.WaitForPause     // an operator has paused the instance
-	Upstream  Obstacle = metrics.WaitForUpstream  // it accepts no connections, or fails its probe
+	Upstream  Obstacle = metrics.WaitForUpstream  // the upstream is down or starting
 	Backlog   Obstacle = metrics.WaitForBacklog   // it is not yet the request's turn
 	store     Obstacle = metrics.WaitForStore     // a store call has failed
 	duplicate Obstacle = metrics.WaitForDuplicate // another request with the key is running
@@ -59,14 +59,11 @@ type Waits struct {
 	turnDeadline time.Time
 }
 
-// A round is the time between two waits. It holds what the request has learned since the last one,
-// which the next one makes out of date.
+// A round is the time between two waits. Its state is reset after each wait.
 type round struct {
-	began time.Time // the end of the latest wait, or else the request's arrival
-	// the request has just waited for one probe, and need not wait for the next
-	skipsProbe bool
-	// the request may test a host that fails its probe; see package outage
-	isTrial     bool
+	began       time.Time     // the end of the latest wait, or else the request's arrival
+	skipsProbe  bool          // the request has just waited for a probe, so it skips the next
+	isTrial     bool          // the request may test a host that is down; see package outage
 	claimLateBy time.Duration // positive if the claim was late; see Waits.Claim
 }
 
@@ -92,24 +89,30 @@ func (w *Waits) AdmitNewKey() Obstacle {
 	if upstreamNotReady {
 		return Upstream
 	}
+	// With a fixed capacity, the request joins the backlog here, because a free turn saves the read
+	// that precedes a wait. Otherwise, it joins only after that read, so that the window doesn't
+	// grow while the store hangs.
+	if w.hasFixedCapacity() {
+		w.joinBacklog()
+	}
 	if w.needsTurn() {
 		return Backlog
 	}
 	return None
 }
 
-// Await waits until an obstacle from AdmitNewKey may be gone, or for at most recheck. It returns a
+// Await waits until an obstacle from AdmitNewKey may be gone, or for at most limit. It returns a
 // rejection if the request must give up.
-func (w *Waits) Await(o Obstacle, recheck time.Duration) (rej *rejection.Rejection) {
+func (w *Waits) Await(o Obstacle, limit time.Duration) (rej *rejection.Rejection) {
 	switch o {
 	case Pause:
 		w.markDelayed()
-		rej = w.awaitResume(time.After(recheck))
+		rej = w.awaitResume(time.After(limit))
 	case Upstream:
 		w.markDelayed()
-		rej = w.awaitUpstream(recheck)
+		rej = w.awaitUpstream(limit)
 	default:
-		rej = w.awaitTurn(recheck)
+		rej = w.awaitTurn(limit)
 	}
 	if rej != nil {
 		w.giveUp(o)
@@ -147,12 +150,9 @@ func (w *Waits) beginWithClaim(o Obstacle) (end func()) {
 	if o == duplicate {
 		share = limits.ForOriginal
 	}
-	retakeSlot := func() {}
-	if w.memory.bodyRead {
-		retakeSlot = w.memory.bodies.BeginWaiting(share)
-		if retakeSlot == nil {
-			return nil
-		}
+	retakeSlot := w.memory.lendSlot(share)
+	if retakeSlot == nil {
+		return nil
 	}
 	stop := w.measure(o, time.Now())
 	return func() {

@@ -14,7 +14,7 @@
 //	connected   go ahead    refusing, if a request can't connect
 //	refusing    wait        starting, if a dial succeeds
 //	                        connected, if a connection from before the failure is idle
-//	starting    wait        connected, once health_path passes or StartTimeout has elapsed,
+//	starting    wait        connected, once health_path passes or outage_timeout has elapsed,
 //	                        or immediately if there is no trusted health_path
 //
 // # Failing requests
@@ -28,7 +28,7 @@
 //	suspected   wait for 100 ms    up, if the probe passes
 //	                               down, if it fails
 //	down        wait               up, if a probe passes
-//	                               distrusted, if the service works although its probe fails
+//	                               distrusted, if a request succeeds nevertheless; see "Probes"
 //	distrusted  go ahead           up, if a probe passes
 //
 // In the code, a suspected host is one that is up and has a suspectedAt. A 500 starts a probe of
