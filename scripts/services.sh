@@ -71,7 +71,7 @@ requirements() {
 		;;
 	page)
 		requirements deploy
-		printf '%s\n' 'chromium chromium' 'npm npm'
+		printf '%s\n' '/usr/lib/python3/dist-packages/flask python3-flask' 'chromium chromium' 'npm npm'
 		;;
 	docker)
 		requirements bench
