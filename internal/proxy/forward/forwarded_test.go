@@ -70,6 +70,7 @@ func TestForwardingHeaders(t *testing.T) {
 		"no client":            {peer: local, sent: proto + "https", want: proto + "https|" + list + local},
 		"forged empty line":    {peer: local, sent: list + "|" + list + "a", want: list + "|" + list + "a"},
 		"forged Connection":    {peer: local, sent: "X-Real-IP: a|Connection: X-Real-IP", want: "X-Real-IP: a"},
+		"other spellings":      {peer: local, sent: list + "a|X_Forwarded_For: b|X.Real.IP: b|X-Forwarded-Client_Cert: b", want: list + "a"},
 		"other loopback":       {peer: "127.0.0.6", sent: list + "a", want: list + "a, 127.0.0.6"},
 		"append":               {peer: "[fd00::1]", sent: list + "a|Forwarded: for=a", want: list + `a, fd00::1|Forwarded: for=a, for="[fd00::1]"`},
 		"preserve":             {peer: private, hops: HopsPreserve, sent: list + "a|Forwarded: for=a", want: list + "a|Forwarded: for=a"},
