@@ -2,6 +2,7 @@ package upstream
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -335,5 +336,43 @@ func TestCancellationClosesConnection(t *testing.T) {
 		if err := <-ended; !errors.Is(err, want) {
 			t.Errorf("upgrade %q: the upstream got %v, want %v", upgrade, err, want)
 		}
+	}
+}
+
+// A normal close would keep the local port in TIME_WAIT for a minute.
+func TestConnectionIsResetAfterRejectedBody(t *testing.T) {
+	ended := make(chan error, 1)
+	s := serve(t, nil, func(c net.Conn, _ int, _ *http.Request) bool {
+		io.WriteString(c, tooManyRequests)
+		_, err := c.Read(make([]byte, 1))
+		ended <- err
+		return false
+	})
+	u := connect(t, s.url())
+	if status, _, err := roundTrip(u.Guarded, request(t, u, "POST", "/", "x")); status != 429 || err != nil {
+		t.Fatalf("got status %d and error %v, want 429", status, err)
+	}
+	if err := <-ended; !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the server's read ended with %v, want a reset", err)
+	}
+}
+
+const tooManyRequests = "HTTP/1.1 429 Too Many Requests\r\nContent-Length: 2\r\n\r\nno"
+
+func TestConnectionOutlastsOtherRejections(t *testing.T) {
+	plain := serve(t, nil, always(tooManyRequests))
+	secure, overTLS := serveTLS(t, tls.VersionTLS13, always(tooManyRequests))
+	for name, tc := range map[string]struct {
+		server *server
+		u      *Upstream
+		body   string
+	}{"no body": {plain, connect(t, plain.url()), ""}, "TLS": {secure, overTLS, "x"}} {
+		testenv.Eventually(t, name+": a connection to be reused", func() bool {
+			dials := tc.server.dials.Load()
+			if _, _, err := roundTrip(tc.u.Guarded, request(t, tc.u, "POST", "/", tc.body)); err != nil {
+				t.Fatal(err)
+			}
+			return tc.server.dials.Load() == dials
+		})
 	}
 }

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"fmt"
 	"net/http"
 	"os"
 	"os/exec"
@@ -100,4 +101,34 @@ func TestReplayAuthGetsHostOfRoute(t *testing.T) {
 	req.Target, req.Key = "/any", harness.NewKey()
 	p.SendAndReplay(t, req, 201)
 	up.WantExecutions(t, 2)
+}
+
+func TestUnreadBodyDoesNotJoinNextRequest(t *testing.T) {
+	t.Parallel()
+	addr := testenv.FreeAddr()
+	startPython(t, addr, "http.server", "homemade.py", addr)
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute})
+	pay := func() (connection string) {
+		t.Helper()
+		res := p.Send(t, harness.Request{Key: harness.NewKey(), Header: []string{"Authorization: Bearer " + harness.APIKey}, Body: "100"})
+		if res.Status != 201 || string(res.Body) != "paid 100" {
+			t.Fatalf("the next customer got\n%s\nwant the response to its own payment", res)
+		}
+		return res.Get("X-Client-Port")
+	}
+	// The server would take the customer's request for the body of this one, and echo its API key.
+	const crafted = "POST /echo HTTP/1.1\r\nAuthorization: mine\r\nContent-Length: 150\r\n\r\n"
+	for _, visitor := range []harness.Request{
+		{Key: harness.NewKey(), Body: `{"amount": 1}`},
+		{Key: harness.NewKey(), Body: crafted},
+		{Target: "/unguarded", Body: crafted},
+		{Method: "GET", Target: "/page", Header: []string{fmt.Sprint("Content-Length: ", len(crafted))}, Body: crafted},
+	} {
+		harness.Eventually(t, "payments to share a connection", func() bool {
+			first := pay()
+			return pay() == first
+		})
+		p.Send(t, visitor)
+		pay()
+	}
 }

@@ -26,7 +26,7 @@ addEventListener('fetch', e => {
     queue.push(e.request.clone())
     e.respondWith(fetch(e.request, {headers: [...e.request.headers, ['X-Lose-Response', '1']]}))
   } else if (e.request.url.endsWith('/send-queue')) {
-    e.respondWith(fetch(queue.pop()).then(r => new Response(r.headers.has('Idempotent-Replayed') ? 'replayed' : 'fresh')))
+    e.respondWith(fetch(queue.pop()).then(r => new Response(r.headers.has('X-Idempotent-Replay') ? 'replayed' : 'fresh')))
   }
 })
 """

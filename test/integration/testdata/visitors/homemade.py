@@ -1,0 +1,27 @@
+"""A server that reads a request's body only if it needs it."""
+import sys
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def respond(self, status, body):
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("X-Client-Port", str(self.client_address[1]))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_GET(self):
+        self.respond(200, b"page")
+
+    def do_POST(self):
+        if "Authorization" not in self.headers:
+            self.respond(401, b"who are you?")
+            return
+        self.respond(201, b"paid " + self.rfile.read(int(self.headers["Content-Length"])))
+
+
+host, port = sys.argv[1].split(":")
+ThreadingHTTPServer((host, int(port)), Handler).serve_forever()
