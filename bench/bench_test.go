@@ -92,7 +92,7 @@ func checkAllocations(t *testing.T, b *bench) {
 	}
 	for i := range got {
 		if got[i] < want[i]-tolerance || got[i] > want[i]+tolerance {
-			t.Fatalf("heap allocations per request changed; got\n%swant (bench/%s)\n%sIf this is intended, run UPDATE_GOLDEN=1 go test ./bench",
+			t.Fatalf("heap allocations per request changed; got\n%swant (bench/%s)\n%sIf this is intended, run UPDATE_GOLDEN=1 make test SUITE=bench",
 				text, file, old)
 		}
 	}

@@ -4,8 +4,8 @@
 #   scripts/test.sh [SUITE [ARGUMENT...]]
 #
 # A suite is a folder: the name of one under test, or a path such as internal/dedup. Without one, the unit
-# tests and test/e2e/smoke run. The suite "race" runs those and the rest of test/e2e with -race. Arguments are
-# passed to go test.
+# tests and test/e2e/smoke run. The suites "race" and "cover" run those and the rest of test/e2e, with the flag
+# of that name. Arguments are passed to go test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ -n "${MAKELEVEL:-}" ] || GOTOOLCHAIN=go$(sed -n 's/^go //p' go.mod) # otherwise, the Makefile has set it
@@ -14,7 +14,7 @@ export TEST_PROGRAM=$PWD/.cache/test/idemproxy # built once for all packages
 export TEST_SUITES=true # a plain go test skips the suites; see test/support/testenv/suite.go
 
 suite=${1:-} arguments=("${@:2}")
-[ "$suite" != race ] || arguments+=(-race)
+case $suite in race | cover) arguments+=("-$suite") ;; esac
 
 die() { echo "test: $*" >&2; exit 2; }
 has() { [[ " ${arguments[*]:-} " == *" $1 "* ]]; }
@@ -29,7 +29,7 @@ packages() {
 	local folders
 	case $suite in
 	'') folders='internal/store cmd test/e2e/smoke internal test/support' ;; # the slowest first
-	race) folders='test/e2e cmd internal test/support' ;;
+	race | cover) folders='test/e2e cmd internal test/support' ;;
 	*)
 		folders=$(named_folders | grep "/$suite\$" || true)
 		[ -n "$folders" ] || [ ! -d "$suite" ] || folders=${suite#./}
@@ -209,7 +209,7 @@ esac
 ! has -race || use_race
 
 plan=$(packages | while read -r folder; do echo "$(runner "$folder") ./$folder"; done)
-[ -n "$plan" ] || die "no suite \"$suite\". SUITE is race, simulation, a path such as internal/dedup, or one of these folders under test:
+[ -n "$plan" ] || die "no suite \"$suite\". SUITE is race, cover, simulation, a path such as internal/dedup, or one of these folders under test:
 $(named_folders | sed '/^internal/d; s|^test/||; s|^.*/|  |')"
 
 # Each runner gets a subshell, so that a failure ends only that runner. A condition would turn off set -e in it.
