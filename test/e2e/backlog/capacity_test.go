@@ -1,6 +1,7 @@
 package backlog
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -48,10 +49,10 @@ func (s *service) fill(t *testing.T) []payment {
 	for range capacity {
 		s.gate.AwaitArrival(t)
 	}
-	for i := range queueLength { // one at a time, because max_concurrent may be low
-		payments = append(payments, pay(s.Proxy))
-		s.AwaitWaitingFor(t, "backlog", float64(i+1))
-	}
+	// Send them together. They may wait for only 30 s, which one scrape of the metrics for each would
+	// use up on a busy machine.
+	payments = append(payments, paySteadily(s.Proxy, queueLength, 0)...)
+	s.AwaitWaitingFor(t, "backlog", queueLength)
 	return payments
 }
 
@@ -91,19 +92,12 @@ func TestSpikeStaysWithinCapacity(t *testing.T) {
 
 func TestFullQueueLeavesKeyFree(t *testing.T) {
 	t.Parallel()
-	s := startPool(t, harness.Config{Store: harness.MemoryStore(), Limits: "max_concurrent: 20"})
+	const maxWaiting = 20
+	s := startPool(t, harness.Config{Store: harness.MemoryStore(), Limits: fmt.Sprint("max_concurrent: ", maxWaiting)})
 	payments := s.fill(t)
-	var extra payment
-	for {
-		extra = pay(s.Proxy)
-		harness.Eventually(t, "the payment to wait or fail", func() bool {
-			return len(extra.Pending) > 0 || int(s.Waiting(t, "backlog")) > len(payments)-capacity
-		})
-		if len(extra.Pending) > 0 {
-			break
-		}
-		payments = append(payments, extra)
-	}
+	payments = append(payments, paySteadily(s.Proxy, maxWaiting-queueLength, 0)...)
+	s.AwaitWaitingFor(t, "backlog", maxWaiting)
+	extra := pay(s.Proxy)
 	wantOverloaded(t, extra)
 	wantKeys(t, s.ControlledProxy, "", capacity)
 	s.gate.Open()
