@@ -161,15 +161,19 @@ func TestServerClosesEveryConnection(t *testing.T) {
 	}
 }
 
-// With keep_alive off, only authenticated (NTLM) connections are pooled. They stay pooled when
-// another connection fails.
+// With keep_alive off, only connections that the server authenticates (NTLM) are pooled. They stay
+// pooled when another connection fails.
 func TestKeepAliveOff(t *testing.T) {
-	s := serve(t, nil, func(c net.Conn, _ int, _ *http.Request) bool {
-		io.WriteString(c, created)
+	s := serve(t, nil, func(c net.Conn, _ int, req *http.Request) bool {
+		if req.Header.Get("Authorization") == "NTLM TlRMTVNTUAAB" {
+			io.WriteString(c, "HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: NTLM TlRMTVNTUAAC\r\nContent-Length: 0\r\n\r\n")
+		} else {
+			io.WriteString(c, created)
+		}
 		return true
 	})
 	u := connect(t, s.url(), func(c *Config) { c.KeepAlive = false })
-	for i, authorization := range []string{"Basic eDp4", "Basic eDp4", "NTLM TlRMTVNTUAAB"} {
+	for i, authorization := range []string{"Basic eDp4", "Basic eDp4", "NTLM ignored", "NTLM TlRMTVNTUAAB"} {
 		req := request(t, u, "POST", "/", "")
 		req.Header.Set("Authorization", authorization)
 		ctx, _ := WithClientConn(req.Context())
@@ -361,15 +365,17 @@ const tooManyRequests = "HTTP/1.1 429 Too Many Requests\r\nContent-Length: 2\r\n
 
 func TestConnectionOutlastsOtherRejections(t *testing.T) {
 	plain := serve(t, nil, always(tooManyRequests))
+	ntlm := serve(t, nil, always("HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: NTLM\r\nContent-Length: 0\r\n\r\n"))
+	client, _ := WithClientConn(t.Context())
 	secure, overTLS := serveTLS(t, tls.VersionTLS13, always(tooManyRequests))
 	for name, tc := range map[string]struct {
 		server *server
 		u      *Upstream
 		body   string
-	}{"no body": {plain, connect(t, plain.url()), ""}, "TLS": {secure, overTLS, "x"}} {
+	}{"no body": {plain, connect(t, plain.url()), ""}, "TLS": {secure, overTLS, "x"}, "NTLM": {ntlm, connect(t, ntlm.url()), "x"}} {
 		testenv.Eventually(t, name+": a connection to be reused", func() bool {
 			dials := tc.server.dials.Load()
-			if _, _, err := roundTrip(tc.u.Guarded, request(t, tc.u, "POST", "/", tc.body)); err != nil {
+			if _, _, err := roundTrip(tc.u.Guarded, request(t, tc.u, "POST", "/", tc.body).WithContext(client)); err != nil {
 				t.Fatal(err)
 			}
 			return tc.server.dials.Load() == dials

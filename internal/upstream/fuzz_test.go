@@ -16,10 +16,10 @@ import (
 
 // FuzzResponse checks that a response never contains bytes that were meant for another request.
 //
-// The server answers the first request with arbitrary bytes, which arrive in pieces of a given size.
-// It then answers two more requests properly. If it may have left the first body unread, it echoes
-// that body instead. All of the first answer has been sent before the second request, because no
-// client can tell later bytes from a response.
+// The server answers the first request with arbitrary bytes, which arrive in pieces of a given
+// size. It then answers two more requests properly. If it may have left the first body unread, it
+// echoes that body instead. All of the first answer has been sent before the second request,
+// because no client can tell later bytes from a response.
 func FuzzResponse(f *testing.F) {
 	for _, answer := range []string{
 		created, created + created, created + "\r\n",

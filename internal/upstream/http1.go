@@ -181,7 +181,7 @@ func (h *http1) put(c *conn) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
-	case c.pinned && !c.client.pin(h), !c.pinned && !h.upstream.config.KeepAlive:
+	case !c.challenged && !h.upstream.config.KeepAlive, c.pinned && !c.client.pin(h):
 		return false
 	case c.pinned:
 		c.idleUntil = time.Now().Add(min(idleTimeoutPinned, c.keepAlive))

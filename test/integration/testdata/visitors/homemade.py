@@ -17,7 +17,7 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(200, b"page")
 
     def do_POST(self):
-        if "Authorization" not in self.headers:
+        if not self.headers.get("Authorization", "").startswith("Bearer "):
             self.respond(401, b"who are you?")
             return
         self.respond(201, b"paid " + self.rfile.read(int(self.headers["Content-Length"])))
