@@ -79,7 +79,7 @@ func TestReplayAuthGetsHostOfRoute(t *testing.T) {
 	const token = "X-Token: valid"
 	up := harness.NewUpstream(t, harness.Created)
 	auth := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-		isPublic := r.Header.Get("X-Forwarded-Host") == "public.example" || strings.Contains(r.Header.Get("X-Original-Url"), "public.example")
+		isPublic := strings.Contains(fmt.Sprint(r.Header), "public.example") // in any header
 		if !isPublic && r.Header.Get("X-Token") != "valid" {
 			w.WriteHeader(http.StatusForbidden)
 		}
@@ -92,7 +92,7 @@ func TestReplayAuthGetsHostOfRoute(t *testing.T) {
 
 	req := harness.Request{Key: harness.NewKey(), Header: []string{token}}
 	p.SendAndReplay(t, req, 201)
-	req.Header = []string{"X-Forwarded-Host: public.example"}
+	req.Header = []string{"X-Forwarded-Host: public.example", "Forwarded: for=a;Host=public.example"}
 	if res := p.Send(t, req); res.Status != http.StatusForbidden {
 		t.Errorf("a retry without a token got\n%s\nwant 403", res)
 	}
@@ -117,7 +117,7 @@ func TestUnreadBodyDoesNotJoinNextRequest(t *testing.T) {
 		return res.Get("X-Client-Port")
 	}
 	// The server would take the customer's request for the body of this one, and echo its API key.
-	const crafted = "POST /echo HTTP/1.1\r\nAuthorization: mine\r\nContent-Length: 150\r\n\r\n"
+	const crafted = "POST /echo HTTP/1.1\r\nAuthorization: Bearer mine\r\nContent-Length: 150\r\n\r\n"
 	for _, visitor := range []harness.Request{
 		{Key: harness.NewKey(), Body: `{"amount": 1}`},
 		{Key: harness.NewKey(), Body: crafted},
@@ -130,5 +130,21 @@ func TestUnreadBodyDoesNotJoinNextRequest(t *testing.T) {
 		})
 		p.Send(t, visitor)
 		pay()
+	}
+
+	// A gateway sends several visitors' requests on one connection, so pinning the upstream's is no
+	// excuse.
+	gateway := p.Dial(t)
+	for _, step := range []struct {
+		harness.Request
+		want int
+	}{
+		{harness.Request{Key: harness.NewKey(), Header: []string{"Authorization: NTLM x"}, Body: "junk"}, 401},
+		{harness.Request{Key: harness.NewKey(), Header: []string{"Authorization: Bearer " + harness.APIKey}, Body: "100"}, 201},
+	} {
+		gateway.Send(t, string(step.Bytes()))
+		if res, err := gateway.Reader.ReadResponse(step.Request); err != nil || res.Status != step.want {
+			t.Fatalf("got\n%v\nand error %v, want status %d", res, err, step.want)
+		}
 	}
 }

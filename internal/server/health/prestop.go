@@ -32,7 +32,6 @@ func (m *Monitor) preStop(w http.ResponseWriter, r *http.Request) {
 	}
 	defer m.preStops.Add(-1)
 	if m.preStops.Add(1) > maxPreStopWaiters {
-		w.Header().Set("Connection", "close")
 		writeLine(w, http.StatusTooManyRequests, "too many concurrent requests for /prestop")
 		return
 	}

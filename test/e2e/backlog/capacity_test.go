@@ -49,8 +49,8 @@ func (s *service) fill(t *testing.T) []payment {
 	for range capacity {
 		s.gate.AwaitArrival(t)
 	}
-	// Send them together. They may wait for only 30 s, which one scrape of the metrics for each would
-	// use up on a busy machine.
+	// Send them together. They may wait for only 30 s, which one scrape of the metrics for each
+	// would use up on a busy machine.
 	payments = append(payments, paySteadily(s.Proxy, queueLength, 0)...)
 	s.AwaitWaitingFor(t, "backlog", queueLength)
 	return payments

@@ -16,21 +16,23 @@ func TestReplayWithholdsCookiesThatHaveChanged(t *testing.T) {
 		harness.Created(w, r)
 	}, harness.PaymentsRoute+`
   - {name: tenant, path: /tenant, tenant_header: X-Tenant, scope_by_route: true}
-  - {name: account, path: /account, identity_header: X-Account, scope_by_route: true}`)
+  - {name: account, path: /account, identity_header: X-Account, scope_by_route: true}
+  - {name: optional, path: /optional, identity: {headers: [X-User], on_missing: anonymous}, scope_by_route: true}`)
 	for name, tc := range map[string]struct {
 		target, first, sets, retry string
 		isWithheld                 bool
 	}{
-		"login":                       {"/pay", "sid=guest", "sid=alice", "sid=guest", false},
-		"login without a session":     {"/pay", "lang=en", "sid=alice", "lang=en", false},
-		"cart":                        {"/pay", "sid=alice; cart=1", "cart=2|sid=alice2", "cart=1; sid=alice", false},
-		"logout":                      {"/pay", "sid=alice", "sid=; Max-Age=0", "sid=alice", false},
-		"no cookies at first":         {"/pay", "", "sid=alice", "sid=guest", false},
-		"cart after a logout":         {"/pay", "sid=alice; cart=1", "cart=2|sid=alice2", "cart=1", true},
-		"cart after another login":    {"/pay", "sid=alice", "sid=alice2", "sid=bob", true},
-		"logout after another login":  {"/pay", "sid=alice", "sid=; Max-Age=0", "sid=bob", true},
-		"a tenant is no identity":     {"/tenant", "sid=alice", "sid=alice2", "sid=bob", true},
-		"an identity needs no cookie": {"/account", "sid=alice", "sid=alice2", "sid=bob", false},
+		"login":                           {"/pay", "sid=guest", "sid=alice", "sid=guest", false},
+		"login without a session":         {"/pay", "lang=en", "sid=alice", "lang=en", false},
+		"cart":                            {"/pay", "sid=alice; cart=1", "cart=2|sid=alice2", "cart=1; sid=alice", false},
+		"logout":                          {"/pay", "sid=alice", "sid=; Max-Age=0", "sid=alice", false},
+		"no cookies at first":             {"/pay", "", "sid=alice", "sid=guest", false},
+		"cart after a logout":             {"/pay", "sid=alice; cart=1", "cart=2|sid=alice2", "cart=1", true},
+		"cart after another login":        {"/pay", "sid=alice", "sid=alice2", "sid=bob", true},
+		"logout after another login":      {"/pay", "sid=alice", "sid=; Max-Age=0", "sid=bob", true},
+		"a tenant is no identity":         {"/tenant", "sid=alice", "sid=alice2", "sid=bob", true},
+		"an optional identity is missing": {"/optional", "sid=alice", "sid=alice2", "sid=bob", true},
+		"an identity needs no cookie":     {"/account", "sid=alice", "sid=alice2", "sid=bob", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			key := harness.NewKey()

@@ -15,14 +15,17 @@ func TestPreserveRequiresListOfGateways(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "idemproxy.yaml")
 		c := harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://127.0.0.1:3000", Server: server, Routes: harness.PaymentsRoute}
 		harness.WriteFile(t, file, c.YAML("127.0.0.1:8080", "127.0.0.1:9090"))
-		exit, _, stderr := harness.Run(t, "validate", file)
-		return exit, stderr
+		exit, stdout, stderr := harness.Run(t, "validate", file)
+		return exit, stdout + stderr
 	}
-	exit, stderr := validate("forwarded_for: preserve")
-	if exit != 2 || !strings.Contains(stderr, "idemproxy.yaml:1:") || !strings.Contains(stderr, "list only your gateways") {
-		t.Errorf("got exit code %d, want 2 and an error with its position and remedy:\n%s", exit, stderr)
+	exit, output := validate("forwarded_for: preserve")
+	if exit != 2 || !strings.Contains(output, "idemproxy.yaml:1:") || !strings.Contains(output, "list only your gateways") {
+		t.Errorf("got exit code %d, want 2 and an error with its position and remedy:\n%s", exit, output)
 	}
-	if exit, stderr := validate("forwarded_for: preserve, trusted_proxies: [10.0.8.0/24]"); exit != 0 {
-		t.Errorf("with a list of gateways: got exit code %d, want 0:\n%s", exit, stderr)
+	for list, warns := range map[string]bool{"[10.0.8.0/24]": false, "[loopback, private]": true} {
+		exit, output = validate("forwarded_for: preserve, trusted_proxies: " + list)
+		if exit != 0 || strings.Contains(output, "list only your gateways") != warns {
+			t.Errorf("with %s: got exit code %d, want 0, and a warning only for private:\n%s", list, exit, output)
+		}
 	}
 }
