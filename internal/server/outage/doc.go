@@ -23,7 +23,7 @@
 // down. Failed requests never do, because one client's bad requests could then stop all others.
 //
 //	state       new keys           next state
-//	up          go ahead           suspected, after an unknown outcome, or if another host goes down
+//	up          go ahead           suspected, after an unknown outcome or another host's outage
 //	                               down, if a probe fails
 //	suspected   wait for 100 ms    up, if the probe passes
 //	                               down, if it fails

@@ -6,7 +6,8 @@
 // with its own [Upstream]. A status code alone does not prove that a request ran only once, so the
 // upstream records every request it receives:
 //
-//	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created, harness.PaymentsRoute)
+//	store := harness.MemoryStore()
+//	up, p := harness.StartWithUpstream(t, store, harness.Created, harness.PaymentsRoute)
 //	req := harness.Request{Key: harness.NewKey()}
 //	first := p.Send(t, req).WantFresh(t, 201)
 //	p.Send(t, req).WantReplayOf(t, first)

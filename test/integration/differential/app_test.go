@@ -19,7 +19,7 @@ import (
 //
 //	/payments     the framework's 307 or 308 redirect to /payments/
 //	/payments/... executes, and echoes the URL, the body's digest, and the headers named by ?echo
-//	/respond      executes, and sends the response described by ?status, ?header, ?size, and ?stream;
+//	/respond      executes, and responds according to ?status, ?header, ?size, and ?stream;
 //	              ?origin sets Location to the request's own target at that origin
 //	/require      acts like /payments/ if the request has the header ?field; otherwise it sends
 //	              the described response without executing
