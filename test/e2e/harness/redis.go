@@ -34,6 +34,7 @@ func (s Redis) Client(t *testing.T) *redis.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+	options.ReadTimeout = Timeout
 	c := redis.NewClient(options)
 	t.Cleanup(func() { c.Close() })
 	return c

@@ -21,7 +21,7 @@ func startSentinel(t *testing.T, master *testenv.RedisServer, password string) (
 	harness.WriteFile(t, file, fmt.Sprintf("port %d\nrequirepass %s\nsentinel monitor m 127.0.0.1 %d 1\n"+
 		"sentinel down-after-milliseconds m 6000\nsentinel failover-timeout m 3000\n", port, password, master.Port()))
 	testenv.StartProcess(t, exec.Command("redis-server", file, "--sentinel"), testenv.Listens(harness.LocalAddr(port)))
-	c := redis.NewClient(&redis.Options{Addr: harness.LocalAddr(port), Password: password})
+	c := redis.NewClient(&redis.Options{Addr: harness.LocalAddr(port), Password: password, ReadTimeout: harness.Timeout})
 	defer c.Close()
 	harness.Eventually(t, "Sentinel has discovered the replica", func() bool {
 		return strings.Contains(fmt.Sprint(c.Do(t.Context(), "sentinel", "replicas", "m").Val()), "master-link-status:ok")

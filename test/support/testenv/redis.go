@@ -141,7 +141,7 @@ func newRedisServer(t testing.TB, args ...string) *RedisServer {
 	RequireProgram(t, "redis-server")
 	s, err := NewRedis(t.TempDir(), FreePort(), args...)
 	must(t, err)
-	client := redis.NewClient(&redis.Options{Addr: s.Addr(), MaxRetries: -1, DialerRetries: 1, PoolSize: 4})
+	client := redis.NewClient(&redis.Options{Addr: s.Addr(), MaxRetries: -1, DialerRetries: 1, PoolSize: 4, ReadTimeout: Timeout})
 	t.Cleanup(func() {
 		_ = client.Close()
 		s.Kill()
