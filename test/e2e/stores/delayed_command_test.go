@@ -88,36 +88,31 @@ func TestDelayedClaimIsRolledBack(t *testing.T) {
 }
 
 // TestDelayedReleaseDoesNotFreeNewClaim covers a waiting request that claims a newly released key.
-// No Redis replica acknowledges the claim, so the proxy sends a release command to roll it back.
-// The test delays that command until the request has claimed the key again and is running. The late
+// One of its earlier attempts to claim times out, so the proxy sends a release command to roll that
+// back. The test delays the command until the request has claimed the key and is running. The late
 // command must have no effect.
 func TestDelayedReleaseDoesNotFreeNewClaim(t *testing.T) {
 	t.Parallel()
-	master := testenv.StartRedis(t)
-	replica := harness.StartRedisReplica(t, master)
-	d, s := newDelayer(t, master.Addr()), harness.RedisStoreAt(master.Addr(), harness.Timeout)
+	server := testenv.StartRedis(t)
+	d, s := newDelayer(t, server.Addr()), harness.RedisStoreAt(server.Addr(), harness.Timeout)
 	busy := harness.NewGate(t)
 	up, direct := harness.StartWithRawUpstream(t, s, harness.RawGated(busy, harness.RawResponse("HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")), harness.PaymentsRoute)
-	p := harness.Start(t, harness.Config{Store: s.Via(d.addr, harness.StoreTimeout, "wait_replicas: 1"), UpstreamURL: up.URL, Routes: harness.WaitingRoute})
+	p := harness.Start(t, harness.Config{Store: s.Via(d.addr, harness.StoreTimeout), UpstreamURL: up.URL, Routes: harness.WaitingRoute})
 	req := harness.Request{Key: harness.NewKey(), Body: "x"}
 	first := direct.SendAsync(req)
 	busy.AwaitArrival(t)
 	waiter := p.SendAsync(req)
 	p.AwaitMetricAtLeast(t, `store_duration_seconds_count{op="claim"}`, 2)
 
-	// If the latest WAIT has timed out, as it can on a busy machine, the proxy writes no claim, and
-	// so no release.
-	up.SetHandler(harness.RawCreated)
-	p.SendUntilFinal(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 201)
+	d.hold(claimCommand)
+	harness.Receive(t, "claim", d.held)
+	d.hold(releaseCommand)
+	release := harness.Receive(t, "release", d.held)
 
 	g := harness.NewGate(t)
 	up.SetHandler(harness.RawGated(g, harness.RawCreated))
-	replica.Pause()
-	d.hold(releaseCommand)
 	busy.Open()
 	first.Wait(t).WantFresh(t, 429)
-	release := harness.Receive(t, "release", d.held)
-	replica.Resume()
 	g.AwaitArrival(t)
 	up.SetHandler(harness.RawCreated)
 	d.deliver(t, release)
