@@ -58,6 +58,9 @@ func TestStrangersKeysDelayNoOtherKey(t *testing.T) {
 	s.up.SetHandler(harness.TruncateResponse())
 	s.Send(t, newJob("")).WantRejected(t, 502, "upstream_failed")
 	s.up.SetHandler(s.handle)
+	// New keys wait for the probe for only 100 ms. Holding it until all repeats have arrived could make
+	// it time out on a busy machine.
+	time.AfterFunc(time.Second, probe.Open)
 	for i, c := range conns {
 		job := &jobs[i]
 		job.Host = ""
@@ -68,7 +71,6 @@ func TestStrangersKeysDelayNoOtherKey(t *testing.T) {
 		}()
 	}
 	s.AwaitMetricAtLeast(t, `in_flight{route="jobs"}`, float64(len(jobs)))
-	probe.Open()
 	s.wantNewKeysToPass(t, 50, jobs)
 }
 

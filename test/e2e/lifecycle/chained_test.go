@@ -22,7 +22,10 @@ func startProxyBefore(t *testing.T, addr string) *harness.Proxy {
 func TestInnerRejectionReleasesOuterKeys(t *testing.T) {
 	t.Parallel()
 	up := harness.NewRawUpstream(t, harness.RawCreated)
-	store, inner, _ := harness.StartWithShim(t, harness.RedisStore(t), harness.Config{UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute})
+	store, inner, _ := harness.StartWithShim(t, harness.RedisStore(t), harness.Config{
+		UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute,
+		Defaults: "in_flight: reject", // by default, a duplicate that takes 5 s to arrive would wait
+	})
 	outer := startProxyBefore(t, startProxyBefore(t, inner.Addr).Addr)
 	wantRejected := func(req harness.Request, status int, code string) {
 		t.Helper()
