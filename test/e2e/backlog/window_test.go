@@ -58,8 +58,8 @@ func TestStrangersKeysDelayNoOtherKey(t *testing.T) {
 	s.up.SetHandler(harness.TruncateResponse())
 	s.Send(t, newJob("")).WantRejected(t, 502, "upstream_failed")
 	s.up.SetHandler(s.handle)
-	// New keys wait for the probe for only 100 ms. Holding it until all repeats have arrived could make
-	// it time out on a busy machine.
+	// New keys wait for the probe for only 100 ms. Holding it until all repeats have arrived could
+	// make it time out on a busy machine.
 	time.AfterFunc(time.Second, probe.Open)
 	for i, c := range conns {
 		job := &jobs[i]

@@ -24,7 +24,8 @@ func TestInnerRejectionReleasesOuterKeys(t *testing.T) {
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	store, inner, _ := harness.StartWithShim(t, harness.RedisStore(t), harness.Config{
 		UpstreamURL: up.URL, Routes: harness.AccountPaymentsRoute,
-		Defaults: "in_flight: reject", // by default, a duplicate that takes 5 s to arrive would wait
+		// by default, a duplicate that takes 5 s to arrive would wait
+		Defaults: "in_flight: reject",
 	})
 	outer := startProxyBefore(t, startProxyBefore(t, inner.Addr).Addr)
 	wantRejected := func(req harness.Request, status int, code string) {
