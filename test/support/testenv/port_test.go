@@ -16,7 +16,7 @@ func startProcesses(t *testing.T) {
 	for range 4 {
 		starters.Go(func() {
 			for t.Context().Err() == nil {
-				if err := exec.Command("true").Run(); err != nil {
+				if err := exec.Command("/bin/sh", "-c", "").Run(); err != nil {
 					t.Error(err)
 					return
 				}

@@ -8,7 +8,7 @@ import (
 )
 
 func TestAwaitReportsAnExit(t *testing.T) {
-	p, err := Spawn(exec.Command("sh", "-c", "echo $((6 * 7)) errors >&2; exit 3"))
+	p, err := Spawn(exec.Command("/bin/sh", "-c", "echo $((6 * 7)) errors >&2; exit 3"))
 	must(t, err)
 	err = p.Await(Listens(FreeAddr()))
 	if err == nil || !strings.Contains(err.Error(), "exit status 3") || !strings.Contains(err.Error(), "42 errors") {
