@@ -30,6 +30,20 @@ func localName(listen string) string {
 	return localPrefix + net.JoinHostPort(host, port)
 }
 
+// localNames returns the socket names that an instance on the given address can have. An instance
+// that listens on all addresses also serves a loopback address.
+func localNames(listen string) []string {
+	addr, err := net.ResolveTCPAddr("tcp", listen) // a socket is never named after a host name
+	if err != nil {
+		return nil
+	}
+	names := []string{localName(addr.String())}
+	if addr.IP.IsLoopback() {
+		names = append(names, localName(":"+strconv.Itoa(addr.Port)))
+	}
+	return names
+}
+
 // listenLocal listens for commands such as `idemproxy drain`.
 func listenLocal(requests net.Addr) (net.Listener, error) {
 	l, err := net.Listen("unix", localName(requests.String()))
@@ -90,9 +104,7 @@ func LocalClient(listen string) (*http.Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the proxy's socket: %w", err)
 	}
-	if addr, err := net.ResolveTCPAddr("tcp", listen); listen != "" && err == nil {
-		listen = addr.String() // the socket is named after the bound address, not a host name
-	}
+	wanted := localNames(listen)
 	var all, matches []string
 	for line := range strings.Lines(string(sockets)) {
 		const listening = "00010000"
@@ -107,7 +119,7 @@ func LocalClient(listen string) (*http.Client, error) {
 			continue // not an address, and unsafe to print
 		}
 		all = append(all, strings.TrimPrefix(name, localPrefix))
-		if listen == "" || name == localName(listen) {
+		if listen == "" || slices.Contains(wanted, name) {
 			matches = append(matches, name)
 		}
 	}

@@ -60,6 +60,25 @@ func TestLocalCommands(t *testing.T) {
 	}
 }
 
+func TestLoopbackAddressSelectsInstanceOnAllAddresses(t *testing.T) {
+	requests, err := net.Listen("tcp", ":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer requests.Close()
+	local, err := listenLocal(requests.Addr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer local.Close()
+	_, port, _ := net.SplitHostPort(requests.Addr().String())
+	for host, want := range map[string]bool{"": true, "127.0.0.1": true, "localhost": true, "192.0.2.1": false} {
+		if _, err := LocalClient(net.JoinHostPort(host, port)); (err == nil) != want {
+			t.Errorf("host %q: got error %v, want a match: %t", host, err, want)
+		}
+	}
+}
+
 // Root accepts another user's socket only if that user also owns the address that it is named
 // after.
 func TestLocalClientDetectsImpersonation(t *testing.T) {
