@@ -95,10 +95,17 @@ func (o *validateOptions) run(cmd *cobra.Command, args []string) error {
 	return err
 }
 
+// isPreflightJob reports whether the Helm chart's pre-upgrade hook runs this command. Helm shows
+// the hook's output as one escaped line, so the command prints only warnings and errors.
+func isPreflightJob() bool { return os.Getenv("PREFLIGHT_JOB") == "true" }
+
 // print writes the result for a valid configuration.
 func (o *validateOptions) print(cmd *cobra.Command, cfg *config.Config, result validationResult) error {
 	for _, warning := range result.Warnings {
 		fmt.Fprintln(cmd.ErrOrStderr(), warning.Warning())
+	}
+	if isPreflightJob() {
+		return nil
 	}
 	for _, note := range result.Notes {
 		fmt.Fprintln(cmd.ErrOrStderr(), note.Note())

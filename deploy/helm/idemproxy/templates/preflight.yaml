@@ -10,6 +10,8 @@ Only an explicit `preflight.enabled: false` turns the check off.
 {{- $proxy := merge (include "idemproxy.podSpec" . | fromYaml) (include "idemproxy.standalone" . | fromYaml) -}}
 {{- $container := pick (first $proxy.containers) "image" "imagePullPolicy" "env" "envFrom" "resources" "securityContext" "volumeMounts" -}}
 {{- $container = merge $container (dict "name" "preflight" "args" (list "validate" "--check-store") "terminationMessagePolicy" "FallbackToLogsOnError") -}}
+{{- /* Helm prints the log as one escaped line, so this variable limits it to warnings. Older images would reject a flag. */ -}}
+{{- $_ := set $container "env" (append $container.env (dict "name" "PREFLIGHT_JOB" "value" "true")) -}}
 {{- $pod := omit $proxy "initContainers" "affinity" "topologySpreadConstraints" "readinessGates" "terminationGracePeriodSeconds" -}}
 {{- $_ := set (set $pod "containers" (list $container)) "restartPolicy" "Never" -}}
 {{- if and .Values.serviceAccount.create (not (lookup "v1" "ServiceAccount" .Release.Namespace $pod.serviceAccountName)) -}}
