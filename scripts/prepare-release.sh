@@ -52,7 +52,8 @@ set_first_address() {
 		s{(?<![\w/])idemproxy:(local|\Q$old_version\E)}{$image:$old_version}g;
 		s{repository(: |` \| `")\Kidemproxy\b}{$image}g;
 		s{helm install idemproxy \Kdeploy/helm/idemproxy}{oci://$image/charts/idemproxy --version $old_version}g;
-		s{^( *pull_policy: never.*|make image( +#.*)?|image: .*example\.com/idemproxy, tag: .*)\n}{}gm;
+		s{repository: \Kfile://\S*/deploy/helm/idemproxy.*}{oci://$image/charts}g;
+		s{^( *pull_policy: never.*|make image( +#.*)?| *image: .*example\.com/idemproxy, tag: .*)\n}{}gm;
 		s{^ *runbook\K:}{_url:}gm' README.md docs deploy test/deploy/{compose,docker,kube}
 }
 
@@ -63,7 +64,7 @@ set_version() {
 	edit 's{^(appV|v)ersion: \K.*}{$version}gm' deploy/helm/idemproxy/Chart.yaml
 	edit 's{^## \K(Unreleased|\d.*)$}{$version - $today}m' CHANGELOG.md
 	edit 's{\Q$old_version\E}{$version}g' docs/installation.md
-	edit 's{(\Q$image\E(:|, tag: )|idemproxy(\@v| --version )|\Q$module\E/blob/v)\K\Q$old_version\E}{$version}g' . :!CHANGELOG.md :!docs/installation.md
+	edit 's{(\Q$image\E(:|, tag: )|idemproxy(\@v| --version |\n +version: )|\Q$module\E/blob/v)\K\Q$old_version\E}{$version}g' . :!CHANGELOG.md :!docs/installation.md
 }
 
 # link_pages turns the paths of pages into URLs, in everything that users read outside the repository.

@@ -86,6 +86,7 @@ requirements() {
 			ip iproute2
 			iptables iptables
 			openssl openssl
+			php-fpm8.2 php-fpm
 			runc runc
 		END
 		;;
@@ -98,6 +99,7 @@ requirements() {
 			/usr/lib/cni/bridge containernetworking-plugins
 			conntrack conntrack
 			containerd containerd
+			curl curl
 			ip iproute2
 			iptables iptables
 			openssl openssl

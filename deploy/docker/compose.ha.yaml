@@ -3,12 +3,13 @@
 #   docker compose -f deploy/docker/compose.ha.yaml up
 #   curl -i http://127.0.0.1:8080/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 #
-#   clients --> entry --> proxy-1, proxy-2 --> app
+#   clients --> entry --> idemproxy, idemproxy-2 --> app
 #                              |
 #                            redis
 #
 # To adapt it, replace `app` with your service and put your routes in config/idemproxy.yaml.
-# Use redeploy.sh to replace the application or the proxies without failing a request.
+# Deploy with `./redeploy.sh app`, because `up -d` would interrupt the running requests.
+# `./redeploy.sh idemproxy idemproxy-2` replaces the proxies.
 name: idemproxy-ha
 
 # Settings for every container except your own: a read-only file system, no privileges, and log rotation.
@@ -64,8 +65,8 @@ services:
     networks: [edge]
     ports: ["127.0.0.1:8080:8080"]
     depends_on:
-      proxy-1: {condition: service_healthy}
-      proxy-2: {condition: service_healthy}
+      idemproxy: {condition: service_healthy}
+      idemproxy-2: {condition: service_healthy}
     healthcheck:
       test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8404/healthz"]
       interval: 2s
@@ -76,8 +77,8 @@ services:
     stop_grace_period: 50s
 
   # The hostname identifies the instance in logs and in `idemproxy keys`.
-  proxy-1: {<<: *proxy, hostname: proxy-1}
-  proxy-2: {<<: *proxy, hostname: proxy-2}
+  idemproxy: {<<: *proxy, hostname: idemproxy}
+  idemproxy-2: {<<: *proxy, hostname: idemproxy-2}
 
   # Stores claims and responses. Acknowledged writes must survive a crash.
   redis:
@@ -86,7 +87,7 @@ services:
     user: redis # the image would otherwise start as root and drop privileges
     command:
       - redis-server
-      # When memory is full, reject new claims instead of evicting old ones.
+      # 256mb holds a day of about five new keys a second. When it is full, new keys get 503.
       - --maxmemory
       - 256mb
       - --maxmemory-policy

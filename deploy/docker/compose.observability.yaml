@@ -30,8 +30,8 @@ services:
     networks: [edge]
     ports: ["127.0.0.1:9092:9090"]
     depends_on:
-      proxy-1: {condition: service_healthy}
-      proxy-2: {condition: service_healthy}
+      idemproxy: {condition: service_healthy}
+      idemproxy-2: {condition: service_healthy}
     healthcheck:
       test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:9090/-/healthy"]
       interval: 5s

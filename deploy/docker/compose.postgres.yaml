@@ -3,7 +3,8 @@
 #   docker compose -f deploy/docker/compose.postgres.yaml up
 #
 # See compose.ha.yaml for comments on the common parts. Replace the passwords in secrets/ first:
-# the ones in this repository are public.
+# the ones in this repository are public. Deploy with `./redeploy.sh app`, because `up -d` would
+# interrupt the running requests.
 name: idemproxy-postgres
 
 x-confined: &confined
@@ -55,8 +56,8 @@ services:
     networks: [edge]
     ports: ["127.0.0.1:8080:8080"]
     depends_on:
-      proxy-1: {condition: service_healthy}
-      proxy-2: {condition: service_healthy}
+      idemproxy: {condition: service_healthy}
+      idemproxy-2: {condition: service_healthy}
     healthcheck:
       test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8404/healthz"]
       interval: 2s
@@ -66,8 +67,8 @@ services:
     stop_signal: SIGUSR1
     stop_grace_period: 50s
 
-  proxy-1: {<<: *proxy, hostname: proxy-1}
-  proxy-2: {<<: *proxy, hostname: proxy-2}
+  idemproxy: {<<: *proxy, hostname: idemproxy}
+  idemproxy-2: {<<: *proxy, hostname: idemproxy-2}
 
   # Stores claims and responses. fsync and synchronous_commit are on by default, so acknowledged
   # writes are durable. The proxies create their own table.

@@ -4,8 +4,8 @@
 #   curl -i http://127.0.0.1:8080/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 #
 # Put your routes in config/idemproxy.yaml, and deploy your service with redeploy.sh. Clients can't
-# connect while the proxy itself restarts; compose.ha.yaml avoids that. docs/guides/compose.md shows
-# how to get the metrics and the status page, and how to check that clients reach the proxy.
+# connect while the proxy itself restarts; compose.ha.yaml avoids that. To add the proxy to a project
+# that you already have, follow docs/guides/compose.md.
 name: idemproxy
 
 services:
@@ -17,7 +17,7 @@ services:
     healthcheck: {test: [CMD, /idemproxy, healthcheck, --url, "http://127.0.0.1:3000/payments"], interval: 2s} # optional
     restart: unless-stopped
 
-  proxy:
+  idemproxy:
     image: idemproxy:local
     pull_policy: never # `make image` builds it; remove this line if you use a registry
     environment:
@@ -35,7 +35,7 @@ services:
     restart: unless-stopped
 
   # Redis syncs every write to the volume and never evicts a key. If it lost a key, a retry would
-  # execute again.
+  # execute again. 256mb holds a day of about five new keys a second, and further keys get 503.
   redis:
     image: redis:7-alpine
     command: redis-server --appendonly yes --appendfsync always --maxmemory 256mb --maxmemory-policy noeviction --protected-mode no

@@ -8,4 +8,4 @@ rule_files: [rules.yaml] # deploy/prometheus/rules.yaml
 scrape_configs:
   - job_name: idemproxy
     static_configs:
-      - targets: [proxy-1:9090, proxy-2:9090]
+      - targets: [idemproxy:9090, idemproxy-2:9090]

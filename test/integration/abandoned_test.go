@@ -19,12 +19,12 @@ import (
 func frontProxies(t *testing.T) []otherProxy {
 	t.Helper()
 	haproxy := func(name, serverOptions string) otherProxy {
-		config := regexp.MustCompile(`proxy-\d:8080 port 9090`).ReplaceAllString(readFile(t, "deploy/docker/haproxy/haproxy.cfg"), "TO port ADMIN "+serverOptions)
+		config := regexp.MustCompile(`idemproxy(-2)?:8080 port 9090`).ReplaceAllString(readFile(t, "deploy/docker/haproxy/haproxy.cfg"), "TO port ADMIN "+serverOptions)
 		config = strings.NewReplacer("bind :8080", "bind FROM", "127.0.0.1:8404", testenv.FreeAddr()).Replace(config)
 		return otherProxy{name: name, program: "haproxy", args: "-db -f DIR/config", config: config}
 	}
 	cert, key := harness.NewCA(t).Issue("front", "front")
-	server := strings.NewReplacer("listen 443", "listen FROM", "idemproxy:8080", "TO", "/tmp/certificate", cert, "/tmp/key", key).Replace(readFile(t, "deploy/docker/legacy/nginx.conf"))
+	server := strings.NewReplacer("listen 443", "listen FROM", "proxies:8080", "TO", "/tmp/certificate", cert, "/tmp/key", key).Replace(readFile(t, "deploy/docker/legacy/nginx.conf"))
 	nginx, _, _ := strings.Cut(nginxConfig, "server { listen")
 	return []otherProxy{
 		haproxy("HAProxy", ""),

@@ -2,9 +2,12 @@
 #
 #   docker compose -f deploy/docker/legacy/compose.yaml up      # https://127.0.0.1:8443
 #
-#   browsers --> nginx --> idemproxy --> shop
+#   browsers --> nginx --> idemproxy, idemproxy-2 --> shop
+#                                   |
+#                            idemproxy-redis
 #
-# docs/guides/legacy.md explains how to substitute your own application.
+# docs/guides/legacy.md explains how to substitute your own application. Deploy it with
+# `redeploy.sh shop`, because `up -d` would interrupt the running orders.
 name: idemproxy-legacy
 
 services:
@@ -18,18 +21,32 @@ services:
     volumes: ["./nginx.conf:/etc/nginx/conf.d/default.conf:ro"]
     ports: ["127.0.0.1:8443:443"]
     depends_on:
-      idemproxy: {condition: service_healthy, restart: true} # a new container has a new address
+      idemproxy: {condition: service_healthy}
+      idemproxy-2: {condition: service_healthy}
     restart: unless-stopped
 
-  idemproxy:
+  idemproxy: &proxy
     image: idemproxy:local
     pull_policy: never # `make image` builds it; remove this line if you use a registry
-    volumes:
-      - ./config:/etc/idemproxy:ro
-      - keys:/var/lib/idemproxy
-    depends_on:
-      shop: {condition: service_started, restart: true} # so that the shop stops last, also when `up -d` replaces it
+    volumes: ["./config:/etc/idemproxy:ro"]
+    networks:
+      default: {aliases: [proxies]} # nginx finds all instances under this name
+      store: {}
+    depends_on: # so that the proxies stop first
+      shop: {condition: service_started}
+      idemproxy-redis: {condition: service_started}
+    healthcheck: {test: [CMD, /idemproxy, healthcheck, --ready], interval: 2s, start_period: 30s}
     stop_grace_period: 160s # at least shutdown_grace of config/idemproxy.yaml
+    restart: unless-stopped
+
+  idemproxy-2: *proxy
+
+  # 256mb holds a day of about five new keys a second. When it is full, new keys get 503.
+  idemproxy-redis:
+    image: redis:7-alpine
+    command: redis-server --appendonly yes --appendfsync always --maxmemory 256mb --maxmemory-policy noeviction --protected-mode no
+    volumes: ["idemproxy-redis:/data"]
+    networks: [store]
     restart: unless-stopped
 
   shop:
@@ -38,5 +55,8 @@ services:
     stop_grace_period: 160s # longer than its longest request
     restart: unless-stopped
 
+networks:
+  store: {internal: true} # Redis has no password, so only the proxies may reach it
+
 volumes:
-  keys: {}
+  idemproxy-redis: {}

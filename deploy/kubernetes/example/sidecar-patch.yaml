@@ -1,14 +1,12 @@
 # Adds idemproxy to a Deployment, and moves the port name that its Service targets to the proxy.
-# Read the warning and the three conditions in docs/guides/kubernetes.md first. Then replace these values:
-# http (your Service's targetPort), 8080, /health, the image, the store, and shop (Deployment, container and key prefix).
-# If your container's port says `protocol: TCP`, add that to both of its ports here, or Kustomize won't rename it.
+# docs/guides/kubernetes.md explains how to adapt it.
 #
 # The proxy guards every POST, PUT, PATCH and DELETE that has an Idempotency-Key. Other requests pass through.
 # REFERENCE_HEADER identifies an unknown outcome in `idemproxy keys list`. A business ID such as REFERENCE_JSON=/order_id is
 # better. The value is logged, so remove it if keys contain personal data, or if nothing but the key protects a response.
 #
 # This configuration fails `validate --strict` until you add one of these ways to identify your clients to env.
-# If the proxy is already running, follow "Add an identity later" in the guide.
+# If the proxy is already running, follow docs/operations/changing-keys.md.
 # A header that your gateway sets:
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_HEADER, value: X-Account}
 #   - {name: IDEMPROXY_DEFAULTS_REPLAY_SCOPE_HEADERS, value: ""}

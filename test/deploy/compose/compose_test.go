@@ -65,7 +65,8 @@ func eachService(t *testing.T, test func(t *testing.T, p *types.Project, s types
 	})
 }
 
-// Every compose file must belong to a tested project and be mentioned in docs/guides/compose.md.
+// Every compose file must belong to a tested project and be mentioned in
+// docs/reference/deployment.md.
 func TestEveryFileIsTestedAndDocumented(t *testing.T) {
 	found, err := filepath.Glob(dockerDir + "compose*.yaml")
 	if err != nil || len(found) == 0 {
@@ -77,20 +78,20 @@ func TestEveryFileIsTestedAndDocumented(t *testing.T) {
 			known[f] = true
 		}
 	}
-	document := read(t, "../../../docs/guides/compose.md")
+	document := read(t, "../../../docs/reference/deployment.md")
 	for _, f := range found {
 		if name := filepath.Base(f); !known[name] || !strings.Contains(document, name) {
-			t.Errorf("%s is in no tested project, or not in docs/guides/compose.md", name)
+			t.Errorf("%s is in no tested project, or not in docs/reference/deployment.md", name)
 		}
 	}
 }
 
 func TestProjectServices(t *testing.T) {
 	want := map[string][]string{
-		"redis":             {"app", "entry", "proxy-1", "proxy-2", "redis"},
-		"postgres":          {"app", "entry", "postgres", "proxy-1", "proxy-2"},
-		"redis observed":    {"app", "entry", "grafana", "prometheus", "proxy-1", "proxy-2", "redis"},
-		"postgres observed": {"app", "entry", "grafana", "postgres", "prometheus", "proxy-1", "proxy-2"},
+		"redis":             {"app", "entry", "idemproxy", "idemproxy-2", "redis"},
+		"postgres":          {"app", "entry", "idemproxy", "idemproxy-2", "postgres"},
+		"redis observed":    {"app", "entry", "grafana", "idemproxy", "idemproxy-2", "prometheus", "redis"},
+		"postgres observed": {"app", "entry", "grafana", "idemproxy", "idemproxy-2", "postgres", "prometheus"},
 	}
 	for name, files := range projects {
 		p := load(t, files)
@@ -105,10 +106,10 @@ func TestProjectServices(t *testing.T) {
 
 func TestOneProxyExample(t *testing.T) {
 	p := load(t, []string{"compose.yaml"})
-	if got := slices.Sorted(maps.Keys(p.Services)); !slices.Equal(got, []string{"app", "proxy", "redis"}) {
-		t.Errorf("got services %q, want app, proxy and redis", got)
+	if got := slices.Sorted(maps.Keys(p.Services)); !slices.Equal(got, []string{"app", "idemproxy", "redis"}) {
+		t.Errorf("got services %q, want app, idemproxy and redis", got)
 	}
-	proxy := p.Services["proxy"]
+	proxy := p.Services["idemproxy"]
 	if out := runProxy(t, p, proxy, "validate"); !strings.Contains(out, ": ok (1 route)") {
 		t.Error(out)
 	}
@@ -119,18 +120,18 @@ func TestOneProxyExample(t *testing.T) {
 }
 
 // A copy of the files has no checkout to build from. With one proxy, `up -d` must stop the proxy
-// before it replaces the application.
+// before it replaces the application. With two, that would stop both.
 func TestFilesWorkWithOrdinaryCommands(t *testing.T) {
 	for _, file := range []string{"compose.yaml", "compose.ha.yaml", "compose.postgres.yaml", "legacy/compose.yaml"} {
-		for name, s := range load(t, []string{file}).Services {
+		services := load(t, []string{file}).Services
+		for name, s := range services {
 			if s.Build != nil {
 				t.Errorf("%s: %s is built from %s", file, name, s.Build.Context)
 			}
 		}
-	}
-	for _, test := range []struct{ file, proxy, app string }{{"compose.yaml", "proxy", "app"}, {"legacy/compose.yaml", "idemproxy", "shop"}} {
-		if !load(t, []string{test.file}).Services[test.proxy].DependsOn[test.app].Restart {
-			t.Errorf("%s: %s does not depend on %s with restart: true", test.file, test.proxy, test.app)
+		_, hasSecond := services["idemproxy-2"]
+		if deps := services["idemproxy"].DependsOn; (deps["app"].Restart || deps["shop"].Restart) == hasSecond {
+			t.Errorf("%s: want restart: true only if there is one proxy", file)
 		}
 	}
 }
@@ -171,8 +172,8 @@ func TestLeastPrivilege(t *testing.T) {
 // exception is the application, which may have no health check.
 func TestHealthAndOrder(t *testing.T) {
 	deps := map[string][]string{
-		"entry": {"proxy-1", "proxy-2"}, "prometheus": {"proxy-1", "proxy-2"}, "grafana": {"prometheus"},
-		"proxy-1": {"app", "STORE"}, "proxy-2": {"app", "STORE"},
+		"entry": {"idemproxy", "idemproxy-2"}, "prometheus": {"idemproxy", "idemproxy-2"}, "grafana": {"prometheus"},
+		"idemproxy": {"app", "STORE"}, "idemproxy-2": {"app", "STORE"},
 	}
 	eachService(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {
 		h := s.HealthCheck
@@ -182,7 +183,7 @@ func TestHealthAndOrder(t *testing.T) {
 		if s.Image == "idemproxy:local" && (h.Test[1] != "/idemproxy" || h.Test[2] != "healthcheck") {
 			t.Errorf("got health check %q, want /idemproxy healthcheck", h.Test)
 		}
-		if strings.HasPrefix(s.Name, "proxy-") && !slices.Contains(h.Test, "--ready") {
+		if strings.HasPrefix(s.Name, "idemproxy") && !slices.Contains(h.Test, "--ready") {
 			t.Errorf("got health check %q, want --ready", h.Test)
 		}
 		var got []string
@@ -218,7 +219,7 @@ func TestNetworkIsolation(t *testing.T) {
 	ports := map[string]uint32{"entry": 8080, "prometheus": 9090, "grafana": 3000}
 	networks := map[string][]string{
 		"entry": {"edge"}, "prometheus": {"edge"}, "grafana": {"edge"},
-		"proxy-1": {"default", "edge", "store"}, "proxy-2": {"default", "edge", "store"},
+		"idemproxy": {"default", "edge", "store"}, "idemproxy-2": {"default", "edge", "store"},
 		"redis": {"store"}, "postgres": {"store"},
 	}
 	eachService(t, func(t *testing.T, p *types.Project, s types.ServiceConfig) {
@@ -292,8 +293,8 @@ func TestImagesHaveVersions(t *testing.T) {
 }
 
 func TestStoresAreDurable(t *testing.T) {
-	for _, file := range []string{"compose.yaml", "compose.ha.yaml"} {
-		redis := strings.Join(load(t, []string{file}).Services["redis"].Command, " ")
+	for file, service := range map[string]string{"compose.yaml": "redis", "compose.ha.yaml": "redis", "legacy/compose.yaml": "idemproxy-redis"} {
+		redis := strings.Join(load(t, []string{file}).Services[service].Command, " ")
 		for _, want := range []string{"--maxmemory-policy noeviction", "--appendonly yes", "--appendfsync always"} {
 			if !strings.Contains(redis, want) {
 				t.Errorf("%s: no %q in: %s", file, want, redis)
@@ -321,9 +322,9 @@ func TestStoresAreDurable(t *testing.T) {
 
 func TestProxiesDifferOnlyInName(t *testing.T) {
 	eachProject(t, func(t *testing.T, p *types.Project) {
-		one, two := p.Services["proxy-1"], p.Services["proxy-2"]
-		if one.Hostname != "proxy-1" || two.Hostname != "proxy-2" {
-			t.Errorf("got hostnames %q and %q, want proxy-1 and proxy-2", one.Hostname, two.Hostname)
+		one, two := p.Services["idemproxy"], p.Services["idemproxy-2"]
+		if one.Hostname != "idemproxy" || two.Hostname != "idemproxy-2" {
+			t.Errorf("got hostnames %q and %q, want idemproxy and idemproxy-2", one.Hostname, two.Hostname)
 		}
 		one.Name, two.Name, one.Hostname, two.Hostname = "", "", "", ""
 		if !reflect.DeepEqual(one, two) {

@@ -63,7 +63,7 @@ func runProxy(t *testing.T, p *types.Project, s types.ServiceConfig, args ...str
 
 func eachProxy(t *testing.T, test func(t *testing.T, p *types.Project, s types.ServiceConfig)) {
 	eachProject(t, func(t *testing.T, p *types.Project) {
-		for _, name := range []string{"proxy-1", "proxy-2"} {
+		for _, name := range []string{"idemproxy", "idemproxy-2"} {
 			test(t, p, p.Services[name])
 		}
 	})
@@ -88,6 +88,21 @@ func TestProxyConfigIsValid(t *testing.T) {
 	})
 }
 
+// The guide's file passes validate --strict with each identity in its table.
+func TestIdentitiesOfGuide(t *testing.T) {
+	guide := read(t, "../../../docs/guides/compose.md")
+	config := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindStringSubmatch(guide)[1]
+	rows := regexp.MustCompile("(?m)\\| `((?:identity|replay).*)` \\|$").FindAllStringSubmatch(guide, -1)
+	if len(rows) != 3 {
+		t.Fatalf("got the identities %q, want three", rows)
+	}
+	for _, row := range rows {
+		cmd := testenv.Command(testenv.RequireBinary(t), "validate", "--strict", "/dev/stdin")
+		cmd.Stdin = strings.NewReader(config + "    " + strings.ReplaceAll(row[1], "` and `", "\n    "))
+		run(t, cmd)
+	}
+}
+
 // Shutdown timeouts must let in-flight requests finish, and HAProxy must detect a draining proxy
 // before drain_delay elapses.
 func TestTimeoutsAreConsistent(t *testing.T) {
@@ -106,7 +121,7 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 	if err := yaml.UnmarshalStrict([]byte(read(t, dockerDir+"config/idemproxy.yaml")), &config); err != nil {
 		t.Fatal(err)
 	}
-	drain := duration(t, *load(t, projects["redis"]).Services["proxy-1"].Environment["IDEMPROXY_SERVER_DRAIN_DELAY"])
+	drain := duration(t, *load(t, projects["redis"]).Services["idemproxy"].Environment["IDEMPROXY_SERVER_DRAIN_DELAY"])
 	grace := duration(t, config.Server.ShutdownGrace)
 	response := duration(t, config.Upstream.ResponseTimeout)
 	if grace <= response {
@@ -146,7 +161,7 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 		}
 		stop := time.Duration(*s.StopGracePeriod)
 		switch {
-		case strings.HasPrefix(s.Name, "proxy-") && stop < drain+grace:
+		case strings.HasPrefix(s.Name, "idemproxy") && stop < drain+grace:
 			t.Errorf("got stop_grace_period %v, want at least %v", stop, drain+grace)
 		case s.Name == "entry" && (s.StopSignal != "SIGUSR1" || stop <= entry("hard-stop-after") || entry("hard-stop-after") <= response):
 			t.Errorf("inconsistent shutdown settings: stop_signal %s, stop_grace_period %v, hard-stop-after %v, response_timeout %v", s.StopSignal, stop, entry("hard-stop-after"), response)
@@ -159,7 +174,7 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 func TestHAProxyConfigIsValid(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
 	// Replace the container names, which don't resolve here and would cause warnings.
-	text := regexp.MustCompile(`proxy-\d:8080`).ReplaceAllString(read(t, dockerDir+"haproxy/haproxy.cfg"), "127.0.0.1:8080")
+	text := regexp.MustCompile(`idemproxy(-2)?:8080`).ReplaceAllString(read(t, dockerDir+"haproxy/haproxy.cfg"), "127.0.0.1:8080")
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -211,7 +226,7 @@ func TestPrometheusConfigIsValid(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(read(t, dockerDir+"prometheus.yml")), &config); err != nil {
 		t.Fatal(err)
 	}
-	if got := fmt.Sprint(config.ScrapeConfigs); got != "[{idemproxy [{[proxy-1:9090 proxy-2:9090]}]}]" {
+	if got := fmt.Sprint(config.ScrapeConfigs); got != "[{idemproxy [{[idemproxy:9090 idemproxy-2:9090]}]}]" {
 		t.Errorf("got scrape configs %s, want both proxies", got)
 	}
 }

@@ -21,7 +21,7 @@ func TestSampleApplication(t *testing.T) {
 	parallel(t)
 	requests, err := os.ReadFile(root + "/scripts/demo-requests.txt")
 	check(t, err)
-	for file, proxy := range map[string]string{"compose.yaml": "proxy", "compose.ha.yaml": "proxy-2", "compose.postgres.yaml": "proxy-1"} {
+	for file, proxy := range map[string]string{"compose.yaml": "idemproxy", "compose.ha.yaml": "idemproxy-2", "compose.postgres.yaml": "idemproxy"} {
 		t.Run(file, func(t *testing.T) {
 			p := newProject(t, file)
 			p.up(t)
@@ -35,7 +35,7 @@ func TestSampleApplication(t *testing.T) {
 			wantOneCharge(t, p.url)
 			p.wantKeys(t, proxy, "default")
 			if file == "compose.postgres.yaml" {
-				p.wantConfined(t, "entry", "proxy-1", "proxy-2", "postgres")
+				p.wantConfined(t, "entry", "idemproxy", "idemproxy-2", "postgres")
 			}
 		})
 	}
@@ -69,8 +69,8 @@ func TestOneProxy(t *testing.T) {
 	t.Run("edit the configuration", p.testReload)
 	t.Run("redeploy the application", p.testRedeploy)
 	t.Run("kill Redis", func(t *testing.T) { p.testStoreOutage(t, "redis") })
-	t.Run("redeploy the only proxy", func(t *testing.T) { p.wantRejected(t, p.redeploy("proxy"), "proxy", "no other proxy is ready") })
-	t.Run("recreate the proxy", func(t *testing.T) { p.testRecreateProxies(t, "proxy") })
+	t.Run("redeploy the only proxy", func(t *testing.T) { p.wantRejected(t, p.redeploy("idemproxy"), "idemproxy", "no other proxy is ready") })
+	t.Run("recreate the proxy", func(t *testing.T) { p.testRecreateProxies(t, "idemproxy") })
 	t.Run("recreate the application without a pause", func(t *testing.T) {
 		result := p.underLoad(t, func(*traffic.Load) { p.up(t, "--force-recreate", "app") })
 		if result.Unknown == 0 {
@@ -84,14 +84,14 @@ func TestTwoProxies(t *testing.T) {
 	p := newProject(t, "compose.ha.yaml")
 	p.useShop(t)
 	p.up(t)
-	p.wantConfined(t, "entry", "proxy-1", "proxy-2", "redis")
+	p.wantConfined(t, "entry", "idemproxy", "idemproxy-2", "redis")
 	t.Run("edit the configuration", p.testReload)
 	t.Run("redeploy the application", p.testRedeploy)
 	t.Run("redeploy the proxies", p.testRedeployProxies)
 	t.Run("kill Redis", func(t *testing.T) { p.testStoreOutage(t, "redis") })
-	p.wantKeys(t, "proxy-2", "default")
+	p.wantKeys(t, "idemproxy-2", "default")
 	t.Run("recreate both proxies", func(t *testing.T) {
-		p.testRecreateProxies(t, "proxy-1", "proxy-2")
+		p.testRecreateProxies(t, "idemproxy", "idemproxy-2")
 	})
 	t.Run("kill a proxy", p.testProxyCrash)
 }
@@ -149,7 +149,7 @@ func (p *project) testRecreateProxies(t *testing.T, proxies ...string) {
 
 // Docker restarts a crashed proxy. The payments that it was forwarding have unknown outcomes.
 func (p *project) testProxyCrash(t *testing.T) {
-	id := p.container(t, "proxy-1")
+	id := p.container(t, "idemproxy")
 	p.underLoad(t, func(*traffic.Load) {
 		run(t, exec.Command("sh", "-c", "kill -KILL "+docker(t, "inspect", "--format", "{{.State.Pid}}", id)))
 		testenv.Eventually(t, "Docker has restarted the proxy", func() bool {
@@ -191,4 +191,39 @@ func TestLegacyShop(t *testing.T) {
 	wantExit(t, browse("checkout/confirm", "-d", "x=38&y=12"), 0, first)
 	wantExit(t, browse(""), 0, "customers: 1")
 	wantExit(t, browse("cart/add", "-d", "", "-w", "%{http_code} %{redirect_url}"), 0, fmt.Sprintf("%d https://%s:8443/", http.StatusFound, p.host))
+}
+
+// nginx follows proxies that are replaced under traffic, although each gets a new address.
+func TestLegacyDeploys(t *testing.T) {
+	parallel(t)
+	p := newProject(t, "legacy/compose.yaml")
+	p.provider, p.url = newProvider(t), "http://"+p.host+":8443"
+	p.edit(t, "legacy/nginx.conf", "443 ssl", "443")
+	p.edit(t, p.files[0], `image: php:.*\n.*`, fmt.Sprintf(`image: shop:1
+    environment: {LISTEN: ":80", BOOT_DELAY: 2s, PROVIDER_URL: %q}`, p.provider.URL))
+	p.edit(t, "legacy/config/idemproxy.yaml", `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
+	p.edit(t, "legacy/config/idemproxy.yaml", `\z`, "  - {name: default, path: /payments, missing_header: reject, replay_header: X-Idempotent-Replay}\n")
+	p.up(t)
+	p.wantReplaced(t, "shop")
+
+	p.testRedeployProxies(t)
+
+	// Docker gives a new container the lowest free address, so occupy each proxy's old one.
+	network := docker(t, "inspect", "--format", "{{.HostConfig.NetworkMode}}", p.container(t, "nginx"))
+	address := func(container string) string {
+		return docker(t, "inspect", "--format", fmt.Sprintf("{{(index .NetworkSettings.Networks %q).IPAddress}}", network), container)
+	}
+	paid := p.pay(t)
+	p.flawless(t, func() {
+		for _, proxy := range bothProxies {
+			old := address(p.container(t, proxy))
+			p.compose(t, "stop", proxy)
+			start(t, "--network", network, "--env", "BOOT_DELAY=1h", "shop:1")
+			p.compose(t, "up", "--detach", "--wait", "--no-deps", "--force-recreate", proxy)
+			if address(p.container(t, proxy)) == old {
+				t.Fatalf("%s has kept the address %s", proxy, old)
+			}
+			p.awaitRotation(t, proxy, paid)
+		}
+	})
 }

@@ -5,86 +5,278 @@ package docker
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
+	"sigs.k8s.io/yaml"
+
 	"idemproxy/test/deploy/traffic"
+	"idemproxy/test/support/testenv"
 )
 
-// This file runs the blocks of docs/guides/compose.md in front of an application that exits
+// This file follows docs/guides/compose.md in projects of several shapes. Their applications exit
 // immediately on SIGTERM.
 
-// guideBlock returns the guide's first code block that is in the given language and contains text.
-func guideBlock(t *testing.T, language, text string) string {
+// A page is the path of a document under docs.
+type page string
+
+const (
+	guide        page = "guides/compose.md"
+	reference    page = "reference/deployment.md"
+	changingKeys page = "operations/changing-keys.md"
+)
+
+// rules is the path of the guide's configuration file.
+const rules = "idemproxy/idemproxy.yaml"
+
+// block returns the page's first code block that contains text.
+func (d page) block(t *testing.T, text string) string {
 	t.Helper()
-	for _, m := range regexp.MustCompile("(?s)```"+language+" [^\n]*\n(.*?)```").FindAllStringSubmatch(read(t, root+"/docs/guides/compose.md"), -1) {
+	for _, m := range regexp.MustCompile("(?s)```.*?\n(.*?)```").FindAllStringSubmatch(read(t, root+"/docs/"+string(d)), -1) {
 		if strings.Contains(m[1], text) {
 			return m[1]
 		}
 	}
-	t.Fatalf("the guide has no %s block with %q", language, text)
+	t.Fatalf("%s has no block with %q", d, text)
 	return ""
 }
 
-// newPastedProject returns a project in an empty directory, to which the guide's service has been
-// added.
-func newPastedProject(t *testing.T) *project {
+// A shape is a kind of project that users have. In its text, ENV stands for the application's
+// environment.
+type shape struct {
+	compose string            // the project before the guide
+	files   map[string]string // its other files
+	// adopt does what steps 1 to 3 ask of this shape, beyond pasting.
+	adopt func(*testing.T, *project)
+	// balance does the same for step 7. If it is nil, the shape has its own load balancer.
+	balance func(*testing.T, *project)
+	deploy  []string // the arguments of redeploy.sh
+}
+
+const shopService = `app: {image: "shop:1", environment: ENV`
+
+var shapes = map[string]shape{
+	"published port": {
+		compose: `services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"]}, redis: {image: "redis:7-alpine"}}`,
+		adopt:   func(t *testing.T, p *project) { p.movePort(t, "app", "idemproxy") },
+		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
+		deploy:  []string{"app"},
+	},
+	"named networks": {
+		compose: `{services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"], networks: [front, back]}}, networks: {front: {}, back: {}}}`,
+		adopt: func(t *testing.T, p *project) {
+			p.merge(t, `services: {idemproxy: {networks: [front, back, idemproxy]}}`)
+			p.movePort(t, "app", "idemproxy")
+		},
+		balance: func(t *testing.T, p *project) {
+			p.merge(t, `services: {idemproxy-entry: {networks: [front, back]}}`)
+			p.movePort(t, "idemproxy", "idemproxy-entry")
+		},
+		deploy: []string{"app"},
+	},
+	"php-fpm": {
+		compose: `services: {app: {image: "php:8.2-fpm", environment: ENV, volumes: ["./index.php:/index.php:ro"]}, ` + nginxService + `}`,
+		files: map[string]string{
+			"index.php": phpShop,
+			"nginx.conf": `server { location / { fastcgi_pass app:9000; fastcgi_param SCRIPT_FILENAME /index.php;
+				fastcgi_param REQUEST_METHOD $request_method; fastcgi_param QUERY_STRING $query_string; } }`,
+		},
+		adopt: func(t *testing.T, p *project) {
+			p.merge(t, `services: {idemproxy: {depends_on: {app: null, nginx: {condition: service_started, restart: true}}}}`)
+			p.edit(t, rules, "http://app:3000", "http://nginx:80")
+			p.movePort(t, "nginx", "idemproxy")
+		},
+		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
+		deploy:  []string{"app", "nginx"},
+	},
+	"nginx in front": {
+		compose: `services: {` + shopService + `}, ` + nginxService + `}`,
+		files:   map[string]string{"nginx.conf": `server { location / { proxy_pass http://app:3000; } }`},
+		adopt: func(t *testing.T, p *project) {
+			lines := find(t, read(t, root+"/docs/"+string(guide)), "resolver [^`]+")
+			p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(lines, "$", "$$"))
+			p.compose(t, "restart", "nginx")
+		},
+		balance: func(t *testing.T, p *project) {
+			p.edit(t, "nginx.conf", "idemproxy:", "idemproxy-entry:")
+			p.compose(t, "restart", "nginx")
+		},
+		deploy: []string{"app"},
+	},
+	"Traefik": {
+		compose: `{networks: {web: {name: web}}, services: {` + shopService + `, networks: [web], labels: {traefik.enable: "true",
+			traefik.http.routers.shop.rule: "PathPrefix(` + "`/`" + `)", traefik.http.services.shop.loadbalancer.server.port: "3000"}},
+			traefik: {image: "traefik:v3.7", ports: ["127.0.0.1:8080:80"], networks: [web], volumes: ["${SANDBOX}/docker.sock:/var/run/docker.sock"],
+			command: [--entrypoints.web.address=:80, --providers.docker.exposedbydefault=false]}}}`,
+		adopt: func(t *testing.T, p *project) {
+			p.merge(t, "services:\n  app: {labels: null}\n  idemproxy:\n    networks: [web, idemproxy]\n"+reference.block(t, "traefik.enable"))
+		},
+		deploy: []string{"app"},
+	},
+}
+
+const nginxService = `nginx: {image: "nginx:1.28", ports: ["127.0.0.1:8080:80"], depends_on: [app], volumes: ["./nginx.conf:/etc/nginx/conf.d/default.conf:ro"]}`
+
+// phpShop is a PHP version of command shop.
+const phpShop = `<?php
+if ($_SERVER['REQUEST_METHOD'] == 'POST') {
+    file_get_contents(getenv('PROVIDER_URL') . '/?id=' . ($_GET['id'] ?? ''));
+    usleep(1000 * (int) ($_GET['slow'] ?? 0));
+    http_response_code(201);
+}
+echo bin2hex(random_bytes(16));
+`
+
+// newUserProject returns a project of the given shape, without the proxy. It doesn't start it.
+func newUserProject(t *testing.T, s shape) *project {
 	t.Helper()
-	dir, provider := t.TempDir(), newProvider(t)
-	app := fmt.Sprintf("name: shop\nservices:\n  app:\n    image: shop:1\n    environment: {RELEASE: a, LISTEN: \":3000\", PROVIDER_URL: %q}\n", provider.URL)
-	text := strings.Replace(guideBlock(t, "yaml", "image:"), "services:\n", app, 1)
-	check(t, os.WriteFile(filepath.Join(dir, "compose.yaml"), []byte(text), 0o644))
-	p := openProject(t, dir, "compose.yaml")
-	p.provider = provider
+	p := openProject(t, t.TempDir(), "compose.yaml")
+	p.provider = newProvider(t)
+	p.write(t, "compose.yaml", "{}")
+	env := fmt.Sprintf(`{LISTEN: ":3000", BOOT_DELAY: 2s, PROVIDER_URL: %q}`, p.provider.URL)
+	p.merge(t, strings.NewReplacer("ENV", env, "\t", " ").Replace(s.compose))
+	for name, text := range s.files {
+		p.write(t, name, text)
+	}
 	return p
 }
 
-// unknownAfter runs a Compose command under load, after a change of the application, and counts the
-// unknown outcomes.
-func (p *project) unknownAfter(t *testing.T, args ...string) int {
+// paste adds the guide's services, its configuration file, and redeploy.sh to the project.
+func (p *project) paste(t *testing.T) {
 	t.Helper()
-	p.edit(t, "compose.yaml", `RELEASE: \w+`, "${0}a")
-	result := p.underLoad(t, func(*traffic.Load) { p.compose(t, args...) })
-	t.Logf("%s left %d unknown outcomes", args, result.Unknown)
-	return result.Unknown
+	p.merge(t, guide.block(t, "appendonly"))
+	p.write(t, rules, guide.block(t, "key_prefix"))
+	p.edit(t, rules, `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
+	run(t, exec.Command("cp", root+"/deploy/docker/redeploy.sh", p.dir))
 }
 
-func TestPastedService(t *testing.T) {
-	parallel(t)
-	p := newPastedProject(t)
-	p.up(t)
-	if p.unknownAfter(t, "up", "-d") > 0 {
-		t.Error("want no unknown outcomes after up -d")
-	}
-	p.unknownAfter(t, "restart") // depends on which container stops first
-
-	result := p.underLoad(t, func(*traffic.Load) { p.compose(t, "up", "-d", "app") })
-	listed := p.compose(t, "exec", "idemproxy", "/idemproxy", "keys", "list", "--state", "unknown")
-	if !slices.ContainsFunc(result.Keys, func(key string) bool { return strings.Contains(listed, key) }) {
-		t.Errorf("after %d unknown outcomes, the list shows no key that a client sent:\n%s", result.Unknown, listed)
-	}
+// addIdentity chooses the identity that package traffic sends.
+func (p *project) addIdentity(t *testing.T) {
+	t.Helper()
+	p.edit(t, rules, `# Your identity goes here.*`, "identity_header: X-Account\n    replay_scope_headers: []")
 }
 
-func TestProxyAndServiceInOneContainer(t *testing.T) {
-	parallel(t)
-	p := newPastedProject(t)
-	const base = "FROM redis:7-alpine\nCOPY --from=shop:1 /shop /\n" // any image with a shell
-	dockerfile := base + strings.Replace(guideBlock(t, "dockerfile", "ENTRYPOINT"), `"node", "server.js"`, `"/shop"`, 1)
-	check(t, os.WriteFile(filepath.Join(p.dir, "Dockerfile"), []byte(dockerfile), 0o644))
-	check(t, os.WriteFile(filepath.Join(p.dir, "entrypoint.sh"), []byte(read(t, root+"/deploy/entrypoint/entrypoint.sh")), 0o755))
-	docker(t, "build", "--tag", "shop:guarded", p.dir)
-	// Merge the two services.
-	p.edit(t, "compose.yaml", `(?s)image: shop:1\n    environment: \{(RELEASE: a), (LISTEN: "[^"]*"), (PROVIDER_URL: "[^"]*")\}.*?environment:\n`,
-		"image: shop:guarded\n    environment:\n      $1\n      $2\n      $3\n")
-	p.edit(t, "compose.yaml", `    depends_on: .*\n`, "")
-	p.edit(t, "compose.yaml", `http://app:`, "http://127.0.0.1:")
+func (p *project) movePort(t *testing.T, from, to string) {
+	t.Helper()
+	p.merge(t, fmt.Sprintf(`services: {%s: {ports: null}, %s: {ports: ["127.0.0.1:8080:8080"]}}`, from, to))
+}
+
+// addSecondInstance follows step 7.
+func (p *project) addSecondInstance(t *testing.T, s shape) {
+	t.Helper()
+	p.merge(t, guide.block(t, "idemproxy-entry"))
+	p.edit(t, "compose.yaml", ` *restart: true\n`, "")
+	if s.balance == nil {
+		p.merge(t, "services: {idemproxy-entry: null}")
+	} else {
+		check(t, os.CopyFS(filepath.Join(p.dir, "haproxy"), os.DirFS(root+"/deploy/docker/haproxy")))
+		s.balance(t, p)
+	}
 	p.up(t)
-	for _, command := range [][]string{{"up", "-d"}, {"up", "-d", "app"}, {"restart"}} {
-		if p.unknownAfter(t, command...) > 0 {
-			t.Errorf("want no unknown outcomes after %s", command)
+}
+
+// merge applies settings to compose.yaml as a JSON merge patch (RFC 7386), in which null deletes.
+func (p *project) merge(t *testing.T, settings string) {
+	t.Helper()
+	var file, patch any
+	check(t, yaml.Unmarshal([]byte(read(t, filepath.Join(p.dir, "compose.yaml"))), &file))
+	check(t, yaml.Unmarshal([]byte(strings.ReplaceAll(settings, `"127.0.0.1:`, `"`+p.host+":")), &patch))
+	text, err := yaml.Marshal(merged(file, patch))
+	check(t, err)
+	p.write(t, "compose.yaml", string(text))
+}
+
+func merged(target, patch any) any {
+	into, ok := target.(map[string]any)
+	from, isMap := patch.(map[string]any)
+	if !ok || !isMap {
+		return patch
+	}
+	for key, value := range from {
+		into[key] = merged(into[key], value)
+		if value == nil {
+			delete(into, key)
 		}
 	}
+	return into
+}
+
+// follow returns a command that runs the page's first block that contains text.
+func (p *project) follow(t *testing.T, d page, text string) *exec.Cmd {
+	t.Helper()
+	ours := strings.NewReplacer("http://127.0.0.1:8080", p.url, "Authorization: Bearer key-of-acme", "X-Account: acme")
+	return p.command("sh", "-ec", ours.Replace(d.block(t, text)))
+}
+
+// isReplayed runs the check of step 4.
+func (p *project) isReplayed(t *testing.T) bool {
+	t.Helper()
+	out, _ := p.follow(t, guide, "test-1").Output()
+	return strings.Contains(strings.ToLower(string(out)), "x-idempotent-replay: true")
+}
+
+func TestGuide(t *testing.T) {
+	parallel(t)
+	for name, s := range shapes {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := newUserProject(t, s)
+			p.up(t)
+			if p.isReplayed(t) {
+				t.Fatal("the guide's check passes without the proxy")
+			}
+			p.paste(t)
+			p.addIdentity(t)
+			s.adopt(t, p)
+			wantExit(t, p.follow(t, guide, "up -d --wait"), 0, ": ok (1 route)")
+			testenv.Eventually(t, "the guide's check passes", func() bool { return p.isReplayed(t) })
+			p.wantReplaced(t, s.deploy...)
+
+			paid := p.pay(t)
+			p.addSecondInstance(t, s)
+			testenv.Eventually(t, "the project responds", func() bool { return p.isReplayed(t) })
+			for _, proxy := range bothProxies {
+				p.awaitRotation(t, proxy, paid)
+			}
+			p.wantReplaced(t, s.deploy...)
+			p.testRedeployProxies(t)
+		})
+	}
+}
+
+func TestEditingRules(t *testing.T) {
+	parallel(t)
+	p := newUserProject(t, shapes["published port"])
+	p.paste(t)
+	p.addIdentity(t)
+	p.movePort(t, "app", "idemproxy")
+	p.up(t)
+	p.holdKey(t)
+	if listed := run(t, p.follow(t, guide, "--state unknown")); !strings.Contains(listed, heldKey) {
+		t.Errorf("the list doesn't show the client's key:\n%s", listed)
+	}
+	validate := func() *exec.Cmd { return p.shell(find(t, guide.block(t, "--strict --check-store"), ".*validate.*")) }
+
+	p.flawless(t, func() {
+		p.edit(t, rules, `\z`, strings.ReplaceAll(guide.block(t, "ttl: 72h"), "/orders", "/payments"))
+		p.awaitProxyLog(t, "configuration reloaded")
+		wantExit(t, validate(), 0, ": ok (2 routes)")
+
+		undo := p.edit(t, rules, "ttl: 72h", "scope_by_route: true")
+		p.awaitProxyLog(t, "configuration rejected")
+		wantExit(t, validate(), 2, "key settings changed")
+		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "key settings changed")
+		undo()
+	})
+	p.wantKeys(t, "idemproxy", "orders")
+
+	before := p.container(t, "idemproxy")
+	p.losesNothing(t, func(*traffic.Load) { run(t, p.follow(t, reference, "--force-recreate")) })
+	if p.container(t, "idemproxy") == before {
+		t.Error("the only proxy was not replaced")
+	}
+	p.retryHeldKey(t, "outcome_unknown")
 }

@@ -112,7 +112,11 @@ func newProject(t *testing.T, files ...string) *project {
 	for _, dir := range []string{"docker", "prometheus", "grafana"} {
 		check(t, os.CopyFS(filepath.Join(deploy, dir), os.DirFS(filepath.Join(root, "deploy", dir))))
 	}
-	return openProject(t, filepath.Join(deploy, "docker"), files...)
+	p := openProject(t, filepath.Join(deploy, "docker"), files...)
+	for _, file := range files {
+		p.edit(t, file, `ports: \["127\.0\.0\.1:`, `ports: ["`+p.host+":")
+	}
+	return p
 }
 
 // openProject gives the project in dir its own name and address. It is removed when the test ends.
@@ -120,10 +124,6 @@ func openProject(t *testing.T, dir string, files ...string) *project {
 	t.Helper()
 	p := &project{dir: dir, files: files, host: newAddress()}
 	p.url = "http://" + p.host + ":8080"
-	p.edit(t, files[0], `(?m)^name: .*`, "name: test-"+strings.ReplaceAll(p.host, ".", "-"))
-	for _, file := range files {
-		p.edit(t, file, `ports: \["127\.0\.0\.1:`, `ports: ["`+p.host+":")
-	}
 	t.Cleanup(func() {
 		if t.Failed() {
 			logs, _ := p.command("docker", "compose", "logs", "--tail", "15").CombinedOutput()
@@ -132,6 +132,13 @@ func openProject(t *testing.T, dir string, files ...string) *project {
 		p.compose(t, "down", "--volumes", "--timeout", "0")
 	})
 	return p
+}
+
+func (p *project) write(t *testing.T, file, text string) {
+	t.Helper()
+	file = filepath.Join(p.dir, file)
+	check(t, os.MkdirAll(filepath.Dir(file), 0o755))
+	check(t, os.WriteFile(file, []byte(text), 0o644))
 }
 
 // edit replaces the matches of pattern in a file. Like most editors, it writes a new file and
@@ -166,7 +173,8 @@ func (p *project) useShop(t *testing.T) {
 
 func (p *project) command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
-	cmd.Dir, cmd.Env = p.dir, append(os.Environ(), "COMPOSE_FILE="+strings.Join(p.files, ":"))
+	cmd.Dir = p.dir
+	cmd.Env = append(os.Environ(), "COMPOSE_FILE="+strings.Join(p.files, ":"), "COMPOSE_PROJECT_NAME=test-"+strings.ReplaceAll(p.host, ".", "-"))
 	return cmd
 }
 

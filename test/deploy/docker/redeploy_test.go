@@ -43,7 +43,7 @@ func (p *project) testRedeployProxies(t *testing.T) {
 // savedLogs returns the paths of the logs that redeploy.sh has saved.
 func (p *project) savedLogs(t *testing.T) []string {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(p.dir, "logs", "proxy-[12]-*.log"))
+	files, err := filepath.Glob(filepath.Join(p.dir, "logs", "idemproxy-*.log"))
 	check(t, err)
 	return files
 }
@@ -52,7 +52,12 @@ func (p *project) savedLogs(t *testing.T) []string {
 func (p *project) wantReplaced(t *testing.T, services ...string) {
 	t.Helper()
 	old := strings.Fields(p.compose(t, append([]string{"ps", "--quiet"}, services...)...))
-	p.flawless(t, func() { run(t, p.redeploy(services...)) })
+	p.flawless(t, func() {
+		out, err := p.redeploy(services...).CombinedOutput()
+		if err != nil || strings.Count(string(out), "redeploy: paused") > 1 {
+			t.Errorf("got %v, want success with at most one pause:\n%s", err, out)
+		}
+	})
 	for _, id := range old {
 		if strings.Contains(p.compose(t, "ps", "--all", "--quiet"), id) {
 			t.Errorf("container %s was not replaced", id)
@@ -86,17 +91,17 @@ func TestRedeployFailsSafely(t *testing.T) {
 	})
 	t.Run("changed key settings", func(t *testing.T) {
 		defer p.edit(t, "config/idemproxy.yaml", `# (identity_header: X-Account)`, "$1")()
-		p.flawless(t, func() { p.wantRejected(t, p.redeploy("proxy-1", "proxy-2"), "proxy-1", "identity_header") })
+		p.flawless(t, func() { p.wantRejected(t, p.redeploy("idemproxy", "idemproxy-2"), "idemproxy", "identity_header") })
 	})
 	t.Run("log can't be saved", func(t *testing.T) {
-		p.wantRejected(t, withEnv(p.redeploy("proxy-1"), "LOG_DIR=/dev/null/logs"), "proxy-1", "check LOG_DIR")
+		p.wantRejected(t, withEnv(p.redeploy("idemproxy"), "LOG_DIR=/dev/null/logs"), "idemproxy", "check LOG_DIR")
 	})
 	t.Run("slow request on one proxy", p.testRedeployWithSlowRequest)
 	t.Run("script is killed", p.testRedeployKilled)
 	t.Run("new proxy is never ready", func(t *testing.T) {
 		undo := p.edit(t, p.files[0], "redis:6379", "redis:1")
-		p.wantRejected(t, p.redeploy("proxy-1", "proxy-2"), "proxy-2", "did not become ready")
-		p.wantRejected(t, p.redeploy("proxy-2"), "proxy-2", "no other proxy is ready")
+		p.wantRejected(t, p.redeploy("idemproxy", "idemproxy-2"), "idemproxy-2", "did not become ready")
+		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other proxy is ready")
 		undo()
 		p.testRedeployProxies(t)
 	})

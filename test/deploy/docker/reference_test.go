@@ -6,9 +6,7 @@ import (
 	"bufio"
 	"crypto/rand"
 	"net/http"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -17,32 +15,11 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// This file changes the one-file setup of docs/guides/compose.md, both as the guide says and with
-// common mistakes.
+// This file runs the Compose recipes of docs/reference/deployment.md and
+// docs/operations/changing-keys.md.
 
-// heldKey is the held key of the guide's example.
+// heldKey is the held key of the example in changing-keys.md.
 const heldKey = "order-17"
-
-// merge adds settings to the project, and returns the name of the file that has them.
-func (p *project) merge(t *testing.T, settings string) string {
-	t.Helper()
-	file := rand.Text() + ".yaml"
-	check(t, os.WriteFile(filepath.Join(p.dir, file), []byte(strings.ReplaceAll(settings, "127.0.0.1", p.host)), 0o644))
-	p.files = append(p.files, file)
-	return file
-}
-
-// guideCommand returns a command that runs the guide's first shell block that contains text.
-func (p *project) guideCommand(t *testing.T, text string) *exec.Cmd {
-	t.Helper()
-	return p.command("sh", "-ec", strings.NewReplacer("127.0.0.1", p.host, "https://shop.example.com", p.url).Replace(guideBlock(t, "sh", text)))
-}
-
-// apply returns the guide's command that checks and applies a change.
-func (p *project) apply(t *testing.T) *exec.Cmd {
-	t.Helper()
-	return p.guideCommand(t, "--check-store")
-}
 
 // holdKey gives heldKey an unknown outcome, by restarting the application after it has charged the
 // payment.
@@ -79,128 +56,120 @@ func (p *project) awaitProxyLog(t *testing.T, text string) {
 	testenv.Eventually(t, "the proxy logs "+text, func() bool { return strings.Contains(p.compose(t, "logs", "idemproxy"), text) })
 }
 
-func TestSecondRoute(t *testing.T) {
+// newFileStoreProject returns a project whose proxy has neither Redis nor a configuration file.
+func newFileStoreProject(t *testing.T) *project {
+	t.Helper()
+	p := newUserProject(t, shape{compose: `services: {` + shopService + `}}`})
+	p.merge(t, reference.block(t, "IDEMPROXY_STORE_TYPE: file"))
+	return p
+}
+
+// unknownAfter runs a Compose command under load, after a change of the application, and counts the
+// unknown outcomes.
+func (p *project) unknownAfter(t *testing.T, args ...string) int {
+	t.Helper()
+	p.merge(t, "services: {app: {environment: {RELEASE: r"+rand.Text()+"}}}")
+	return p.underLoad(t, func(*traffic.Load) { p.compose(t, args...) }).Unknown
+}
+
+func TestFileStoreAndVariables(t *testing.T) {
 	parallel(t)
-	p := newPastedProject(t)
+	p := newFileStoreProject(t)
 	p.up(t)
 	p.holdKey(t)
-	routes := p.merge(t, strings.ReplaceAll(guideBlock(t, "yaml", "ROUTES_1_TTL"), "/orders", "/payments"))
-
-	t.Log("The catch-all is missing.")
-	undo := p.edit(t, routes, `.*ROUTES_0.*\n`, "")
-	p.flawless(t, func() { wantExit(t, p.apply(t), 1, "IDEMPROXY_ROUTES_0_PATH=/ ") })
-	undo()
-
-	t.Log("The route has an identity, and the change is checked.")
-	undo = p.edit(t, routes, `TTL: 72h`, "IDENTITY_HEADER: X-Account")
-	p.losesNothing(t, func(*traffic.Load) { wantExit(t, p.apply(t), 1, "identity_header") })
+	if p.unknownAfter(t, "up", "-d") > 0 {
+		t.Error("want no unknown outcomes after up -d")
+	}
 	p.retryHeldKey(t, "outcome_unknown")
+	wantExit(t, p.follow(t, guide, "--state unknown"), 0, heldKey)
+}
 
-	t.Log("The same change is not checked, and then corrected.")
-	p.losesNothing(t, func(*traffic.Load) {
-		p.compose(t, "up", "-d")
-		p.awaitProxyLog(t, "key settings changed: ")
-		if res := traffic.Get(t.Context(), client, p.url); res.Err == nil {
-			t.Errorf("got %v from a proxy that must not start", res)
+func TestProxyAndServiceInOneContainer(t *testing.T) {
+	parallel(t)
+	p := newFileStoreProject(t)
+	const base = "FROM redis:7-alpine\nCOPY --from=shop:1 /shop /\n" // any image with a shell
+	p.write(t, "Dockerfile", base+strings.Replace(reference.block(t, "ENTRYPOINT"), `"node", "server.js"`, `"/shop"`, 1))
+	run(t, exec.Command("cp", root+"/deploy/entrypoint/entrypoint.sh", p.dir))
+	docker(t, "build", "--tag", "shop:guarded", p.dir)
+	p.merge(t, strings.NewReplacer("  idemproxy:\n", "  app:\n", "http://app:", "http://127.0.0.1:").Replace(reference.block(t, "IDEMPROXY_STORE_TYPE: file")))
+	p.merge(t, `services: {idemproxy: null, app: {image: "shop:guarded", depends_on: null}}`)
+	p.up(t)
+	for _, command := range [][]string{{"up", "-d"}, {"up", "-d", "app"}, {"restart"}} {
+		if p.unknownAfter(t, command...) > 0 {
+			t.Errorf("want no unknown outcomes after %s", command)
 		}
-		undo()
-		run(t, p.apply(t))
-	})
-	p.retryHeldKey(t, "outcome_unknown")
-	wantExit(t, p.command("docker", "compose", "exec", "idemproxy", "/idemproxy", "keys", "list", "--route", "orders"), 0, "completed")
+	}
 }
 
 func TestAddingAnIdentity(t *testing.T) {
 	parallel(t)
-	p := newPastedProject(t)
-	p.merge(t, guideBlock(t, "yaml", "ROUTES_1_TTL"))
-	p.up(t)
+	s := shapes["published port"]
+	p := newUserProject(t, s)
+	p.paste(t)
+	s.adopt(t, p)
+	p.addSecondInstance(t, s)
 	p.holdKey(t)
-	listed := strings.Fields(run(t, p.guideCommand(t, "--state unknown")))
-	resolve := p.guideCommand(t, "keys resolve")
-	resolve.Env = append(resolve.Env, "KEY_HASH="+listed[len(listed)-1])
-	run(t, resolve)
-	p.merge(t, guideBlock(t, "yaml", "DEFAULTS_IDENTITY_HEADER"))
-	kept := p.merge(t, guideBlock(t, "yaml", heldKey))
 
 	p.losesNothing(t, func(*traffic.Load) {
-		pause := p.guideCommand(t, "pause --stdin")
-		stdin, err := pause.StdinPipe()
-		check(t, err)
-		stdout, err := pause.StdoutPipe()
-		check(t, err)
-		check(t, pause.Start())
-		// the command fails when its container stops
-		defer func() { _, _ = stdin.Close(), pause.Wait() }()
-		if line, err := bufio.NewReader(stdout).ReadString('\n'); line != "paused\n" {
-			t.Fatalf("pause printed %q: %v", line, err)
+		for _, proxy := range bothProxies {
+			p.pause(t, proxy)
 		}
-		// the clients retry immediately, so no further wait is needed
-		run(t, p.guideCommand(t, "--state unknown"))
-		run(t, p.apply(t))
+		// The clients retry immediately, so they need no more time.
+		run(t, p.shell(readProcedure(t, string(changingKeys), "### In Docker Compose").code(t, "docker compose stop")))
+		p.edit(t, rules, `(?s)routes:.*`, changingKeys.block(t, "version: 2")+changingKeys.block(t, heldKey))
+		p.up(t)
 	})
-	// the header that the route matches is now part of the fingerprint
-	p.retryHeldKey(t, "key_reuse")
+	p.retryHeldKey(t, "outcome_unknown")
 	wantExit(t, p.command("curl", "-sS", "-d", "", "-H", "Idempotency-Key: k", p.url+"/payments"), 0, "missing_identity")
-	wantExit(t, p.guideCommand(t, "undefined"), 0, `"code":"invalid_key"`)
 
-	// The guide removes the route in two steps.
-	p.edit(t, kept, `(?s)IDEMPROXY_ROUTES_2_IDENTITY_HEADER.*`, "")
-	run(t, p.apply(t))
-	p.up(t)
-	p.edit(t, kept, `(?s)environment:.*`, "environment: {}")
-	run(t, p.apply(t))
-	p.up(t)
+	// The route is deleted in two steps.
+	for _, step := range [][2]string{{`order-17\}`, "${0}, identity_header: X-Account, replay_scope_headers: [], version: 2"}, {".*held-order-17.*", ""}} {
+		p.compose(t, append([]string{"stop"}, bothProxies...)...)
+		p.edit(t, rules, step[0], step[1])
+		p.up(t)
+	}
 }
 
-func TestServiceThatKeepsItsPort(t *testing.T) {
-	parallel(t)
-	p := newPastedProject(t)
-	ports := p.merge(t, `services: {app: {ports: ["127.0.0.1:3000:3000"]}}`)
-	p.url = "http://" + p.host + ":3000"
-	p.up(t)
-	if result := traffic.Start(t, traffic.Options{URL: p.url, Provider: p.provider}).Stop(); result.Duplicates != len(result.Keys) {
-		t.Error("want every payment that bypasses the proxy to be executed twice")
+// pause pauses a proxy until it stops.
+func (p *project) pause(t *testing.T, proxy string) {
+	t.Helper()
+	cmd := p.shell(strings.Replace(changingKeys.block(t, "pause --stdin"), "exec idemproxy", "exec "+proxy, 1))
+	stdin, err := cmd.StdinPipe()
+	check(t, err)
+	stdout, err := cmd.StdoutPipe()
+	check(t, err)
+	check(t, cmd.Start())
+	t.Cleanup(func() { _, _ = stdin.Close(), cmd.Wait() }) // it fails when its container stops
+	if line, err := bufio.NewReader(stdout).ReadString('\n'); line != "paused\n" {
+		t.Fatalf("pause printed %q: %v", line, err)
 	}
-	if out := run(t, p.guideCommand(t, "undefined")); strings.Contains(out, "invalid_key") {
-		t.Errorf("the check passed without the proxy: %s", out)
-	}
-
-	p.edit(t, ports, `app(.*):3000"`, `idemproxy$1:8080"`)
-	p.up(t)
-	p.flawless(t, func() { wantExit(t, p.guideCommand(t, "undefined"), 0, `"code":"invalid_key"`) })
 }
 
 func TestMetricsAndStatusPage(t *testing.T) {
 	parallel(t)
-	p := newPastedProject(t)
-	p.up(t)
-	run(t, p.guideCommand(t, "/dev/urandom"))
-	p.merge(t, guideBlock(t, "yaml", "CONTROL_LISTEN"))
-	p.losesNothing(t, func(*traffic.Load) {
-		check(t, os.Chmod(filepath.Join(p.dir, "private/control.token"), 0o600))
-		p.compose(t, "up", "-d")
-		p.awaitProxyLog(t, "chmod 644")
-		run(t, p.guideCommand(t, "/dev/urandom"))
-		run(t, p.apply(t))
-	})
-	wantExit(t, p.guideCommand(t, "/metrics"), 0, "idemproxy_replays_total")
-	run(t, p.guideCommand(t, "--state unknown")) // now through the control listener
-	for path, want := range map[string]int{"/": http.StatusOK, "/api/status": http.StatusUnauthorized} {
-		if res := traffic.Get(t.Context(), client, "http://"+p.host+":9091"+path); res.Status != want {
-			t.Errorf("%s without the token: got %v, want %d", path, res, want)
-		}
-	}
+	s := shapes["published port"]
+	p := newUserProject(t, s)
+	p.paste(t)
+	s.adopt(t, p)
+	p.addSecondInstance(t, s)
 
-	job := "global: {scrape_interval: 1s}\n" + guideBlock(t, "yaml", "scrape_configs")
-	check(t, os.WriteFile(filepath.Join(p.dir, "prometheus.yml"), []byte(job), 0o644))
+	run(t, p.follow(t, reference, "/dev/urandom"))
+	p.merge(t, reference.block(t, "CONTROL_LISTEN: "))
+	p.write(t, "prometheus.yml", "global: {scrape_interval: 1s}\n"+reference.block(t, "scrape_configs"))
 	p.merge(t, `services:
   prometheus:
     image: prom/prometheus:v3.5.0
     command: [--config.file=/prometheus.yml, --storage.tsdb.path=/prometheus]
     volumes: ["./prometheus.yml:/prometheus.yml:ro"]
     ports: ["127.0.0.1:9092:9090"]`)
+	p.edit(t, "compose.yaml", `extends: idemproxy`, "${0}\n    ports: !reset []")
 	p.up(t)
+
+	status := "http://" + p.host + ":9091/api/status"
+	run(t, p.shell(`curl -f -H "Authorization: Bearer $(cat private/control.token)" `+status))
+	if res := traffic.Get(t.Context(), client, status); res.Status != http.StatusUnauthorized {
+		t.Errorf("got %v without the token, want 401", res)
+	}
 	testenv.Eventually(t, "Prometheus has the metrics", func() bool {
 		res := traffic.Get(t.Context(), client, "http://"+p.host+":9092/api/v1/query?query=idemproxy_replays_total")
 		return strings.Contains(res.Body, `"job":"idemproxy"`)

@@ -10,10 +10,11 @@ export GOTOOLCHAIN
 
 if [ -z "${SANDBOX:-}" ]; then
 	go -C test/deploy list -deps -test ./docker ./shop >/dev/null # download modules; the sandbox has no network
+	PATH=$PATH:$(scripts/conda-env.sh traefik=3.7.1)
 	exec test/deploy/rigs/with-docker.sh test/deploy/docker/run.sh "$@"
 fi
 
-test/deploy/rigs/standins.sh golang redis haproxy postgres prometheus nginx php
+test/deploy/rigs/standins.sh golang redis haproxy postgres prometheus nginx php php_fpm traefik
 mkdir "$SANDBOX/shop"
 CGO_ENABLED=0 go -C test/deploy build -trimpath -o "$SANDBOX/shop/shop" ./shop
 tar -C "$SANDBOX/shop" -c shop | docker import --change 'ENTRYPOINT ["/shop"]' - shop:1 >/dev/null

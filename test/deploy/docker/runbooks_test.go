@@ -70,7 +70,7 @@ func (p *project) testDataLoss(t *testing.T, loseData string) {
 	inCompose := strings.NewReplacer("idemproxy keys", runbook.code(t, "docker compose exec")+" keys", " -c idemproxy.yaml", "")
 	step := func(text string) *exec.Cmd { return p.shell(inCompose.Replace(runbook.code(t, text))) }
 	processes := func() string {
-		return docker(t, "inspect", "--format", "{{.State.StartedAt}}", p.container(t, "proxy-1"), p.container(t, "proxy-2"))
+		return docker(t, "inspect", "--format", "{{.State.StartedAt}}", p.container(t, "idemproxy"), p.container(t, "idemproxy-2"))
 	}
 	awaitAlert := func(value string) {
 		for _, proxy := range bothProxies {
@@ -140,7 +140,7 @@ func (p *project) resolveUnknownOutcome(t *testing.T) {
 		}
 	}
 	wantHeld("outcome_unknown")
-	hash := find(t, p.compose(t, "exec", "-T", "proxy-1", "/idemproxy", "keys", "list", "--state", "unknown"), `[\w-]{43}`)
-	p.compose(t, "exec", "-T", "proxy-1", "/idemproxy", "keys", "resolve", "--executed", "--hash="+hash)
+	hash := find(t, p.compose(t, "exec", "-T", "idemproxy", "/idemproxy", "keys", "list", "--state", "unknown"), `[\w-]{43}`)
+	p.compose(t, "exec", "-T", "idemproxy", "/idemproxy", "keys", "resolve", "--executed", "--hash="+hash)
 	wantHeld("response_not_stored")
 }

@@ -3,8 +3,10 @@ package kube
 import (
 	"crypto/rand"
 	"net/http"
+	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,22 +18,26 @@ import (
 	"idemproxy/test/deploy/traffic"
 )
 
-// guideBlock returns the first code block of the Kubernetes guide that contains text.
+// guideBlock returns the first code block that contains text, in the Kubernetes guide or the pages
+// that continue it.
 func guideBlock(t *testing.T, text string) string {
 	t.Helper()
-	for _, block := range regexp.MustCompile("(?s)```.*?\n(.*?)```").FindAllStringSubmatch(read(t, "../../../docs/guides/kubernetes.md"), -1) {
-		if strings.Contains(block[1], text) {
-			return block[1]
+	for _, page := range []string{"guides/kubernetes.md", "reference/deployment.md", "operations/changing-keys.md"} {
+		for _, block := range regexp.MustCompile("(?s)```.*?\n(.*?)```").FindAllStringSubmatch(read(t, "../../../docs/"+page), -1) {
+			if strings.Contains(block[1], text) {
+				return block[1]
+			}
 		}
 	}
 	t.Fatalf("the guide has no code block with %q", text)
 	return ""
 }
 
-// shell runs a script of kubectl commands in the namespace and in dir, and returns its output.
+// shell runs a script of kubectl and helm commands in the namespace and in dir, and returns its
+// output.
 func (n *namespace) shell(dir, script string) string {
 	n.t.Helper()
-	cmd := exec.CommandContext(n.t.Context(), "bash", "-ec", `kubectl() { command kubectl --namespace "$0" "$@"; }; `+script, n.name)
+	cmd := exec.CommandContext(n.t.Context(), "bash", "-ec", `export HELM_NAMESPACE=$0; kubectl() { command kubectl --namespace "$0" "$@"; }; `+script, n.name)
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -48,12 +54,6 @@ func edit(t *testing.T, name, old, replacement string) (undo func()) {
 	return func() { write(t, name, before) }
 }
 
-// addVariables adds the items of a YAML list to the proxy's env in the patch in dir.
-func addVariables(t *testing.T, dir, list string) (undo func()) {
-	t.Helper()
-	return edit(t, dir+"/sidecar-patch.yaml", " env:\n", " env:\n"+strings.ReplaceAll(list, "- {", "            - {"))
-}
-
 // quickExample is like example, but the application listens immediately, so it is never the reason
 // for an unready pod.
 func (n *namespace) quickExample() (dir string) {
@@ -61,6 +61,67 @@ func (n *namespace) quickExample() (dir string) {
 	dir = n.example()
 	edit(n.t, dir+"/shop.yaml", "value: "+bootDelay.String(), "value: 0s")
 	return dir
+}
+
+// TestHelmGuide follows the guide to add the sidecar to a chart from helm create, which is already
+// installed.
+func TestHelmGuide(t *testing.T) {
+	n := newNamespace(t)
+	parent := t.TempDir()
+	if err := os.CopyFS(parent+"/idemproxy/deploy/helm", os.DirFS(deploy+"/helm")); err != nil {
+		t.Fatal(err)
+	}
+	n.shell(parent, "helm create shop")
+	dir := parent + "/shop"
+	template, values := dir+"/templates/deployment.yaml", dir+"/values.yaml"
+	edit(t, template, "{{ .Values.service.port }}", "8080")
+	edit(t, template, "          ports:", "          env: "+n.shopEnv(":8080")+"\n          ports:")
+	edit(t, values, "replicaCount: 1", "replicaCount: 2")
+	edit(t, values, "repository: nginx", "repository: shop")
+	edit(t, values, `tag: ""`, "tag: test")
+	edit(t, values, "podSecurityContext: {}", "podSecurityContext: {runAsNonRoot: true, runAsUser: 1000, seccompProfile: {type: RuntimeDefault}}")
+	edit(t, values, "\nsecurityContext: {}", "\nsecurityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}")
+	edit(t, template, "value: "+bootDelay.String(), "value: 2s")
+	n.run("", "helm", "install", "shop", dir, "--wait")
+
+	n.step("add the sidecar", func(n *namespace) {
+		edit(n.t, values, "livenessProbe:\n  httpGet:\n    path: /\n    port: http", "livenessProbe:\n  httpGet:\n    path: /\n    port: 8080")
+		write(n.t, dir+"/Chart.yaml", read(n.t, dir+"/Chart.yaml")+guideBlock(n.t, "dependencies:"))
+		write(n.t, values, read(n.t, values)+guideBlock(n.t, "mode: sidecar"))
+		edit(n.t, values, "registry.example.com/", "")
+		edit(n.t, values, "# identity_header: X-Account\n        # ", "identity_header: X-Account\n        ")
+		lines := regexp.MustCompile(`(?s)    metadata:\n(.*)    spec:\n(.*)      containers:.*?(          ports:.*)`).FindStringSubmatch(guideBlock(n.t, "idemproxy.sidecar.volumes"))
+		edit(n.t, template, "\n    metadata:\n", "\n    metadata:\n"+lines[1])
+		edit(n.t, template, "\n    spec:\n", "\n    spec:\n"+lines[2])
+		edit(n.t, template, regexp.MustCompile(`(?s)          ports:.*?protocol: TCP\n`).FindString(read(n.t, template)), lines[3])
+
+		out := n.shell(dir, guideBlock(n.t, "helm dependency update"))
+		n.t.Log(out)
+		if strings.Contains(out, "no such file") || strings.Contains(out, "guarantee") || strings.Contains(out, "warning: ") {
+			n.t.Error("the first upgrade prints the preflight Job's log")
+		}
+		n.awaitRollout("deployment/shop")
+		check := strings.NewReplacer("https://shop.example.com", n.url("shop"), "Authorization: Bearer key-of-acme", "X-Account: acme")
+		if out := n.shell(dir, check.Replace(guideBlock(n.t, "test-1"))); !strings.Contains(out, "X-Idempotent-Replay: true") {
+			n.t.Errorf("got no replay:\n%s", out)
+		}
+	})
+	n.step("upgrade, with the status page and a real warning", func(n *namespace) {
+		n.shell(dir, guideBlock(n.t, "create secret generic idemproxy-control"))
+		control := regexp.MustCompile("`(control: \\{.*?)`").FindStringSubmatch(read(n.t, "../../../docs/reference/deployment.md"))[1]
+		edit(n.t, values, "  config:\n", "  existingSecret: idemproxy-control\n  config:\n    "+control+"\n")
+		edit(n.t, values, "    routes:\n", "    routes:\n      - {name: refunds, path: /refunds, version: refunds}\n")
+		pods := n.pods("app.kubernetes.io/name=shop")
+		n.requireFlawless("shop", slowest, func() {
+			if out := n.shell(dir, guideBlock(n.t, "helm dependency update")); !strings.Contains(out, "no client identity") {
+				n.t.Errorf("want a warning about the new route:\n%s", out)
+			}
+			n.awaitRollout("deployment/shop")
+		})
+		if after := n.pods("app.kubernetes.io/name=shop"); len(after) != 2 || slices.Contains(after, pods[0]) {
+			n.t.Errorf("got the pods %v, want two instead of %v", after, pods)
+		}
+	})
 }
 
 // TestLaterChanges follows the guide to add a route and an identity while a key is held.
@@ -71,10 +132,16 @@ func TestLaterChanges(t *testing.T) {
 	n.deployShop("apply", "--kustomize", dir)
 	n.awaitKeySettings("deployment/shop")
 	completed, held := n.payments("shop"), n.holdKey()
-	routes := guideBlock(t, "ROUTES_1_TTL")
+	routes := guideBlock(t, "&default {")
+	write(t, dir+"/kustomization.yaml", read(t, dir+"/kustomization.yaml")+"configMapGenerator: [{name: idemproxy, files: [idemproxy.yaml]}]\n")
+	edit(t, dir+"/sidecar-patch.yaml", "      initContainers:\n        - name: idemproxy\n", `      volumes: [{name: rules, configMap: {name: idemproxy}}]
+      initContainers:
+        - name: idemproxy
+          volumeMounts: [{name: rules, mountPath: /etc/idemproxy}]
+`)
 
 	n.step("a route with an identity stalls the rollout", func(n *namespace) {
-		defer addVariables(n.t, dir, routes+"- {name: IDEMPROXY_ROUTES_1_IDENTITY_HEADER, value: X-Account}\n")()
+		write(n.t, dir+"/idemproxy.yaml", replace(n.t, routes, "ttl: 72h", "identity_header: X-Account"))
 		n.requireFlawless("shop", 0, func() {
 			n.requireStall(dir, func(pod string) bool {
 				// The restart shows that the first attempt wrote nothing that would let the second
@@ -87,7 +154,8 @@ func TestLaterChanges(t *testing.T) {
 		n.requireHeld(held, "outcome_unknown")
 	})
 	n.step("a route with a ttl keeps the keys", func(n *namespace) {
-		addVariables(n.t, dir, routes)
+		write(n.t, dir+"/idemproxy.yaml", routes)
+		n.shell(dir, guideBlock(n.t, "/dev/stdin"))
 		n.requireFlawless("shop", 0, func() { n.deployShop("apply", "--kustomize", dir) })
 		n.requireHeld(held, "outcome_unknown")
 		n.requireReplays("shop", completed)
@@ -96,11 +164,10 @@ func TestLaterChanges(t *testing.T) {
 		}
 	})
 	n.step("add an identity", func(n *namespace) {
-		list, resolve, _ := strings.Cut(guideBlock(n.t, "keys resolve"), "\n")
-		hash := regexp.MustCompile(`[\w-]{43}`).FindString(n.shell(dir, list))
-		n.shell(dir, replace(n.t, resolve, "HASH", hash))
+		hash := regexp.MustCompile(`[\w-]{43}`).FindString(n.shell(dir, guideBlock(n.t, "exec deployment/shop --container idemproxy -- /idemproxy keys list")))
+		n.kubectl("exec", "deployment/shop", "--container", "idemproxy", "--", "/idemproxy", "keys", "resolve", "--hash="+hash, "--executed", "--yes")
 		n.requireHeld(held, "response_not_stored")
-		addVariables(n.t, dir, guideBlock(n.t, "DEFAULTS_VERSION"))
+		write(n.t, dir+"/idemproxy.yaml", guideBlock(n.t, "version: 2"))
 		// These clients retry throughout the outage, but don't resend a payment that has succeeded.
 		result := n.underLoad("shop", traffic.Options{SendOnce: true}, func(*traffic.Load) {
 			n.shell(dir, guideBlock(n.t, "--replicas 0")+guideBlock(n.t, "--replicas 2"))
@@ -145,15 +212,12 @@ func TestMonitoring(t *testing.T) {
 	n.installRedis()
 	dir := n.quickExample()
 	n.shell(dir, guideBlock(t, "create secret generic idemproxy-control"))
-	write(t, dir+"/status-patch.yaml", guideBlock(t, "CONTROL_LISTEN"))
+	write(t, dir+"/status-patch.yaml", guideBlock(t, "name: IDEMPROXY_CONTROL_LISTEN"))
 	write(t, dir+"/kustomization.yaml", "resources: [shop.yaml]\n"+guideBlock(t, "replacements:"))
 	edit(t, dir+"/kustomization.yaml", "replacements:", "  - path: status-patch.yaml\nreplacements:")
 	n.shell(dir, guideBlock(t, "apply --kustomize"))
 
 	n.step("metrics", func(n *namespace) {
-		n.portForward("19090")
-		n.awaitPage("http://127.0.0.1:19090/metrics", "idemproxy_build_info")
-
 		// The cluster has no Prometheus Operator, so the test finds the PodMonitor's targets
 		// itself.
 		var monitor monitoring.PodMonitor

@@ -40,7 +40,7 @@ func TestFilesNameTheReleaseVersion(t *testing.T) {
 		"deploy/helm/examples/shop/values.yaml":        `tag: (\d[\w.-]*)`,
 		"deploy/kubernetes/example/sidecar-patch.yaml": image,
 		"deploy/kubernetes/example/shop.yaml":          image,
-		"docs/guides/kubernetes.md":                    image,
+		"docs/guides/kubernetes.md":                    `(?:idemproxy:|ghcr\.io/[\w./-]+:|tag: |version: )(\d[\w.-]*)`,
 		"docs/installation.md":                         `(\d+\.\d+\.\d+(?:-[a-z]+\.\d+)*)`,
 		"test/deploy/kube/adoption_test.go":            image,
 	} {

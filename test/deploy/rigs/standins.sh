@@ -4,7 +4,7 @@
 # what the Compose files use: programs, users, directories, and busybox for health checks.
 # They take the real images' names, so point DOCKER_HOST at a disposable engine.
 #
-#   test/deploy/rigs/standins.sh golang redis haproxy postgres prometheus nginx php
+#   test/deploy/rigs/standins.sh golang redis haproxy postgres prometheus nginx php php_fpm traefik
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 GOTOOLCHAIN=${GOTOOLCHAIN:-go$(sed -n 's/^go //p' go.mod)} # see the Makefile
@@ -177,6 +177,21 @@ make_php() {
 		</FilesMatch>
 	CONF
 	finish php:8.2-apache "$("$(find_program apache2)" -v | head -n 1)" 'CMD ["apache2", "-DFOREGROUND", "-f", "/etc/apache2.conf"]'
+}
+
+make_php_fpm() {
+	begin www-data 33
+	program php-fpm8.2
+	printf '%s\n' '[global]' 'error_log = /dev/stderr' '[www]' 'user = www-data' 'listen = 9000' 'clear_env = no' \
+		'pm = static' 'pm.max_children = 20' >"$root/etc/php-fpm.conf"
+	finish php:8.2-fpm "$("$(find_program php-fpm8.2)" -v | head -n 1)" 'CMD ["php-fpm8.2", "-F", "-y", "/etc/php-fpm.conf"]'
+}
+
+make_traefik() {
+	begin nobody 65534
+	program traefik
+	libraries /bin/sh # for the dynamic loader, which ldd doesn't list for this program
+	finish traefik:v3.7 "$(traefik version | head -n 1)" 'ENTRYPOINT ["traefik"]'
 }
 
 for image in "$@"; do "make_$image"; done

@@ -87,9 +87,8 @@ var untested = []string{
 	"docs/installation.md: sh untested: it installs files outside the checkout",
 	"docs/installation.md: sh untested: it needs a published release; make test SUITE=rehearsal verifies with a key",
 	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
-	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
-	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
-	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
+	"docs/reference/deployment.md: sh untested: test/deploy/docker runs it on a Docker engine",
+	"docs/guides/kubernetes.md: sh untested: test/deploy/kube runs it on a cluster",
 	"docs/guides/exactly-once.md: sql untested: the examples run these statements",
 	"docs/guides/exactly-once.md: sh untested: needs a service; make test SUITE=examples runs the script",
 	"docs/guides/reverse-proxies.md: apache untested: TestServerStatusStaysPrivate runs it",
@@ -354,7 +353,7 @@ func checkElsewhere(b block) error {
 
 // externalTools lists the commands that these tests can't run, because they need a container
 // engine, a cluster, or systemd.
-var externalTools = []string{"docker", "helm", "kubectl", "systemctl"}
+var externalTools = []string{"docker", "helm", "kubectl", "systemctl", "./redeploy.sh"}
 
 var (
 	makeTargetRE = regexp.MustCompile(`(?m)^make ([a-z0-9-]+(?: SUITE=\w+)?)`)

@@ -78,9 +78,9 @@ func startShop(t *testing.T) *shop {
 		"payment.php": paymentPHP,
 		".htaccess":   readExample("shop/.htaccess") + "php_value session.save_path {dir}\n",
 		// the fingerprint window must outlast the test
-		"idemproxy.yaml": readExample("config/idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h"),
+		"idemproxy.yaml": readExample("config/idemproxy.yaml", "fingerprint: 15s", "fingerprint: 1h", "redis://idemproxy-redis:6379/0", testenv.StartRedis(t).URL()),
 		"nginx.conf":     shopNginxConf,
-		"shop.conf":      readExample("nginx.conf", "listen 443", "listen "+front, "idemproxy:8080", proxy, "/tmp/", "{dir}/"),
+		"shop.conf":      readExample("nginx.conf", "listen 443", "listen "+front, "proxies:8080", proxy, "/tmp/", "{dir}/"),
 	}
 	s := &shop{upstream: application.run(t), url: "https://" + front + "/", addr: proxy}
 	http.DefaultClient.CloseIdleConnections() // idle connections would delay Apache's shutdown
@@ -102,7 +102,7 @@ func (s *shop) startProxy() {
 	s.t.Helper()
 	cmd := testenv.Command(testenv.RequireBinary(s.t), "serve", "-c", s.dir+"/idemproxy.yaml")
 	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+s.addr, "IDEMPROXY_ADMIN_LISTEN=", "IDEMPROXY_UPSTREAM_URL=http://"+s.upstream.addr,
-		"IDEMPROXY_STORE_FILE_PATH="+s.dir+"/keys.db", "IDEMPROXY_STORE_TIMEOUT=5s")
+		"IDEMPROXY_STORE_TIMEOUT=5s")
 	s.proxy = testenv.StartProcess(s.t, cmd, testenv.Listens(s.addr))
 	s.t.Cleanup(func() { s.stopProxy(s.finishPayment) })
 }

@@ -11,7 +11,9 @@ upstream:
   response_timeout: 150s        # must exceed PHP's max_execution_time and the payment provider's latency
 
 store:
-  type: file                    # keys survive a restart
+  type: redis
+  key_prefix: "shop:"
+  redis: {url: "redis://idemproxy-redis:6379/0", require_noeviction: true}
 
 defaults:
   missing_header: derive

@@ -1,26 +1,7 @@
 {{/*
 The sidecar container, for an application chart that depends on this chart with mode: sidecar.
 A pod can have only one, because the names of the container, ports and volumes would collide.
-Pass each template the dependency's context, .Subcharts.idemproxy (or its alias):
-
-  metadata:
-    {{- with include "idemproxy.sidecar.annotations" .Subcharts.idemproxy }}
-    annotations:
-      {{- . | nindent 8 }}
-    {{- end }}
-  spec:
-    terminationGracePeriodSeconds: {{ include "idemproxy.sidecar.terminationGracePeriodSeconds" .Subcharts.idemproxy }}
-    initContainers:   # containers, with sidecar.native: false
-      {{- include "idemproxy.sidecar" .Subcharts.idemproxy | nindent 8 }}
-    containers:
-      - name: your-application
-        ports: # the Service's targetPort is http
-          - {name: http, containerPort: {{ include "idemproxy.sidecar.port" .Subcharts.idemproxy }}}
-        lifecycle:
-          preStop:
-            {{- include "idemproxy.sidecar.preStop" .Subcharts.idemproxy | nindent 14 }}
-    volumes:
-      {{- include "idemproxy.sidecar.volumes" .Subcharts.idemproxy | nindent 8 }}
+Pass each template the dependency's context, .Subcharts.idemproxy (or its alias), as docs/guides/kubernetes.md shows.
 */}}
 {{- define "idemproxy.sidecar" -}}
 {{- include "idemproxy.checkSidecar" . -}}

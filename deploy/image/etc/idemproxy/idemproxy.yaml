@@ -8,4 +8,4 @@ upstream:
 #   an API key           IDEMPROXY_DEFAULTS_IDENTITY_HEADER=Authorization and IDEMPROXY_DEFAULTS_IDENTITY_PERMANENT=true
 # IDEMPROXY_DEFAULTS_REFERENCE_HEADER=Idempotency-Key identifies unknown outcomes, but logs the keys.
 # This file lists no routes, so every IDEMPROXY_DEFAULTS_… variable applies to the built-in route.
-# IDEMPROXY_ROUTES_… variables replace that route; see "Add a route" in docs/guides/compose.md.
+# IDEMPROXY_ROUTES_… variables replace that route; see "Configuration" in docs/operations/running.md.
