@@ -285,7 +285,7 @@ tests:
         eval_time: 60m
         exp_samples: [{labels: '{job="flapping"}', value: 1}]
 
-  - name: many unknown outcomes are critical only on a route that holds them
+  - name: unknown outcomes are critical on a route that holds them, and no alert on one that releases them
     interval: 1m
     input_series:
       - {series: 'idemproxy_forwards_unknown_retries{job="p",instance="a",route="pay"}', values: '0x20'}
@@ -294,13 +294,18 @@ tests:
       - {series: 'idemproxy_forwards_unknown_retries{job="p",instance="a",route="hook"}', values: '1x20'}
       - {series: 'idemproxy_requests_total{job="p",instance="a",route="hook",outcome="failed"}', values: '0+60x20'}
       - {series: 'idemproxy_unknown_outcomes_total{job="p",instance="a",route="hook",cause="timeout"}', values: '0+60x20'}
+      - {series: 'idemproxy_lost_leases_total{job="p",instance="a",route="hook"}', values: '0+1x20'}
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="hook"}', values: '0x20'}
+      # A resend needs a retry, so these keys still need an operator.
+      - {series: 'idemproxy_forwards_unknown_retries{job="p",instance="a",route="resend"}', values: '1x20'}
+      - {series: 'idemproxy_unresolved_keys{job="p",instance="a",route="resend"}', values: '2x20'}
     promql_expr_test:
       - expr: 'sum by (alertname, route) (ALERTS{alertstate="firing"})'
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="IdemproxyManyUnknownOutcomes", route="pay"}', value: 1}
           - {labels: '{alertname="IdemproxyUnknownOutcome", route="pay"}', value: 1}
-          - {labels: '{alertname="IdemproxyUnknownOutcome", route="hook"}', value: 1}
+          - {labels: '{alertname="IdemproxyUnknownOutcome", route="resend"}', value: 1}
 
   - name: a rejected reload is reported until a reload succeeds
     interval: 1m

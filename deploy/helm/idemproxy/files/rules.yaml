@@ -35,25 +35,27 @@ groups:
             if it has exited, the end of its log.
           runbook: docs/operations/troubleshooting.md#an-instance-is-down
 
-      # The gauge includes the requests of a crashed instance. The counters don't have to wait for a scan of the store.
+      # The gauge includes the requests of a crashed instance. The counters don't have to wait for a scan of the store,
+      # but mean nothing on a route whose retries are forwarded. The gauge leaves out routes that release their keys.
       - alert: IdemproxyUnknownOutcome
         expr: |
           max by (namespace, job, route) (idemproxy_unresolved_keys) > 0
-            or sum by (namespace, job, route) (increase(idemproxy_unknown_outcomes_total[15m])) > 0
             or sum by (namespace, job, route) (increase(idemproxy_conflicts_total{reason="outcome_unknown"}[15m])) > 0
-            or sum by (namespace, job, route) (increase(idemproxy_lost_leases_total[15m])) > 0
+            or ((sum by (namespace, job, route) (increase(idemproxy_unknown_outcomes_total[15m])) > 0
+              or sum by (namespace, job, route) (increase(idemproxy_lost_leases_total[15m])) > 0)
+              unless min by (namespace, job, route) (idemproxy_forwards_unknown_retries) == 1)
         for: 0m
         labels: {severity: warning}
         annotations:
           summary: 'Requests on route {{ $labels.route }} may have been executed but have no recorded response.'
           description: >-
             Clients that retry get 409 outcome_unknown until the key is resolved. With on_unknown_outcome: resend, retries recover by
-            themselves; with release, as on webhook routes, they are EXECUTED AGAIN.
+            themselves.
             First list the keys with `idemproxy keys list --state unknown`, wait until their requests have ended, and check whether the
             upstream executed them. Then run `idemproxy keys resolve --hash KEY_HASH` with `--executed` or `--not-executed`.
           runbook: docs/operations/troubleshooting.md#an-outcome-is-unknown
 
-      # Webhook, release and resend routes recover when the client retries, so they get only the warning above.
+      # Webhook, release and resend routes recover when the client retries, so they don't get this alert.
       - alert: IdemproxyManyUnknownOutcomes
         expr: |
           sum by (namespace, job, route) (rate(idemproxy_unknown_outcomes_total[5m]))
