@@ -19,16 +19,17 @@ import (
 
 // A subject is what the client connects to, and a column of the table.
 type subject struct {
-	title  string
-	proxy  *proxy // nil for none
-	policy string // idemproxy's on_unknown_outcome
+	title string
+	proxy *proxy // nil for none
+	rule  string // idemproxy's route settings
 }
 
 var (
 	direct    = subject{title: "No proxy"}
 	retrying  = subject{title: "Caddy, retrying", proxy: caddy}
-	holding   = subject{title: "idemproxy", proxy: idemproxy, policy: "hold"} // the default
-	resending = subject{title: "idemproxy with `resend` (needs a changed service)", proxy: idemproxy, policy: "resend"}
+	holding   = subject{title: "At most once", proxy: idemproxy, rule: "on_unknown_outcome: hold"} // the default
+	releasing = subject{title: "At least once", proxy: idemproxy, rule: "on_unknown_outcome: release, release_statuses: [401, 421, 425, 429, 5xx]"}
+	resending = subject{title: "Exactly once", proxy: idemproxy, rule: "on_unknown_outcome: resend"}
 )
 
 // A proxy is a program that forwards requests.
@@ -111,10 +112,10 @@ func (c *cell) start(ctx context.Context) (err error) {
 	c.client = &client{library: c.library, addr: addr, timeout: defaultTimeout, transport: &http.Transport{}, responses: &c.responses}
 	// This payment is not counted. It also gives a resend route its evidence that the service
 	// deduplicates.
-	if !c.client.payAgain(ctx, -1, false, patience) {
-		return fmt.Errorf("make a first payment:%s", c.client.pay(ctx, -1, false).history())
+	if !c.client.payAgain(ctx, -1, none, patience) {
+		return fmt.Errorf("make a first payment:%s", c.client.pay(ctx, -1, none).history())
 	}
-	if c.fault.slowRequests {
+	if c.fault.mishap == slow {
 		c.client.timeout = shortTimeout
 	}
 	return nil
@@ -209,7 +210,7 @@ func (c *cell) startProxy(p *proxy, addr, upstream string, socket *os.File) (*te
 	}
 	values := []string{
 		"LISTEN", addr, "PORT", strconv.Itoa(testenv.Port(addr)), "ADMIN", testenv.FreeAddr(),
-		"UPSTREAM", upstream, "POLICY", c.subject.policy, "STORE", c.storeAddr, "DIR", c.dir, "BIND", bind, "REMEDY", c.fault.remedy,
+		"UPSTREAM", upstream, "RULE", c.subject.rule, "STORE", c.storeAddr, "DIR", c.dir, "BIND", bind, "REMEDY", c.fault.remedy,
 	}
 	config := filepath.Join(c.dir, p.config)
 	if err := os.WriteFile(config, []byte(strings.NewReplacer(values...).Replace(string(template))), 0o600); err != nil {
@@ -281,7 +282,7 @@ func (c *cell) load(ctx context.Context, began time.Time, n int) {
 		if c.fault.losesResponses && number%oneIn == 0 {
 			c.clientLink.LoseReplies(key(number)+"\r\n", 1)
 		}
-		wg.Go(func() { c.operations[number] = c.client.pay(ctx, number, c.slow(number)) })
+		wg.Go(func() { c.operations[number] = c.client.pay(ctx, number, c.mishap(number)) })
 	}
 }
 
@@ -303,7 +304,13 @@ func (c *cell) startOf(number int) time.Duration {
 	return roundStart + spike + time.Duration(i-inSpike)*calmInterval
 }
 
-func (c *cell) slow(number int) bool { return c.fault.slowRequests && number%oneIn == 0 }
+// mishap returns what goes wrong when the service first runs a payment.
+func (c *cell) mishap(number int) mishap {
+	if number%oneIn != 0 {
+		return none
+	}
+	return c.fault.mishap
+}
 
 // retryLater repeats every operation behind idemproxy with its key, so that a forgotten key shows
 // as a duplicate or as a different response. An operation that a crash interrupted stays in
@@ -317,7 +324,7 @@ func (c *cell) retryLater(ctx context.Context, awaitLease bool) {
 	defer wg.Wait()
 	for number := range c.operations {
 		o := &c.operations[number]
-		if o.err == nil && c.client.pay(ctx, number, c.slow(number)).err == nil {
+		if o.err == nil && c.client.pay(ctx, number, c.mishap(number)).err == nil {
 			o.succeededLater = true
 			continue
 		}
@@ -325,7 +332,7 @@ func (c *cell) retryLater(ctx context.Context, awaitLease bool) {
 		if !awaitLease && o.err != nil && o.inFlight(c.crashes) {
 			limit = 0
 		}
-		wg.Go(func() { o.succeededLater = c.client.payAgain(ctx, number, c.slow(number), limit) })
+		wg.Go(func() { o.succeededLater = c.client.payAgain(ctx, number, c.mishap(number), limit) })
 		sleep(ctx, interval)
 	}
 }

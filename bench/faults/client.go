@@ -22,6 +22,7 @@ const defaultTimeout = 80 * time.Second
 // An attempt is one request, as the client saw it.
 type attempt struct {
 	sent, ended time.Time
+	status      int // 0 without a response
 	succeeded   bool
 	final       bool   // the response is a replay, or has X-Should-Retry: false
 	response    string // the status, or the error
@@ -48,19 +49,19 @@ type client struct {
 
 func key(number int) string { return fmt.Sprint("payment-", number) }
 
-// pay calls the library once. If slow is true, the service delays its first response.
-func (c *client) pay(ctx context.Context, number int, slow bool) operation {
+// pay calls the library once.
+func (c *client) pay(ctx context.Context, number int, m mishap) operation {
 	r := &recorder{next: c.transport, number: number, responses: c.responses}
-	form := url.Values{"number": {strconv.Itoa(number)}, "slow": {strconv.FormatBool(slow)}}
+	form := url.Values{"number": {strconv.Itoa(number)}, "mishap": {string(m)}}
 	err := c.library.post(ctx, &http.Client{Transport: r, Timeout: c.timeout}, "http://"+c.addr, key(number), form)
 	return operation{attempts: r.attempts, err: err}
 }
 
 // payAgain repeats a payment until it succeeds, gets a final error, or patience runs out.
 // It reports whether the payment succeeded.
-func (c *client) payAgain(ctx context.Context, number int, slow bool, patience time.Duration) bool {
+func (c *client) payAgain(ctx context.Context, number int, m mishap, patience time.Duration) bool {
 	for deadline := time.Now().Add(patience); ; {
-		o := c.pay(ctx, number, slow)
+		o := c.pay(ctx, number, m)
 		if o.err == nil {
 			return true
 		}
@@ -86,6 +87,7 @@ func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		a.response = err.Error()
 	} else {
+		a.status = res.StatusCode
 		a.succeeded = res.StatusCode == http.StatusCreated
 		a.final = res.Header.Get("X-Should-Retry") == "false" || res.Header.Get("X-Idempotent-Replay") == "true"
 		a.response = res.Status

@@ -29,7 +29,7 @@ const (
 	storeDelay       = 700 * time.Millisecond
 	slowRequest      = 2 * time.Second
 	shortTimeout     = time.Second
-	oneIn            = 20 // operations that lose their response or are slow
+	oneIn            = 20 // operations that lose their response or have a mishap
 )
 
 // A fault is a row of the table.
@@ -39,11 +39,12 @@ type fault struct {
 	inject func(context.Context, *row) error
 	// a setting under upstream, with which idemproxy must lose nothing
 	remedy string
+	mishap mishap
 
+	inReadme       bool
 	needsRemedy    bool // the row shows how many operations the default settings lose
 	spikes         bool
 	losesResponses bool
-	slowRequests   bool
 	slowsStore     bool
 	behindNginx    bool // nginx runs between the subject and the service
 	ownDatabase    bool // the fault would disturb other rows on a shared server
@@ -55,16 +56,17 @@ type fault struct {
 }
 
 var faults = []fault{
-	{title: "Response lost", losesResponses: true},
-	{title: "Client times out", slowRequests: true},
+	{title: "Response lost", losesResponses: true, inReadme: true},
+	{title: "Client times out", mishap: slow, inReadme: true},
+	{title: "Service acts, then answers 500", mishap: serverError, inReadme: true},
 	{title: "Service restarts", inject: inEachCell(restartService(syscall.SIGTERM, 0))},
 	{title: "Service starts slowly", inject: inEachCell(restartService(syscall.SIGTERM, slowStart))},
 	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM, 0)), behindNginx: true},
-	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0))},
+	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0)), inReadme: true},
 	{title: "Workers reload", inject: inEachCell(reloadService), brief: true, needsRemedy: true},
 	{title: "Workers reload, with `keep_alive: false`", inject: inEachCell(reloadService), brief: true, remedy: "keep_alive: false"},
-	{title: "Traffic spike", spikes: true, needsRemedy: true},
-	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers)},
+	{title: "Traffic spike", spikes: true, needsRemedy: true, inReadme: true},
+	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers), inReadme: true},
 	{title: "Database restarts", inject: restartDatabase, ownDatabase: true},
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "Proxy's store restarts", inject: inEachCell(restartStore), failsClosed: true},

@@ -15,7 +15,7 @@ import (
 )
 
 func TestDocumentsHaveMarkers(t *testing.T) {
-	for _, file := range []string{readme, guarantees} {
+	for _, file := range []string{readme, guarantees, details} {
 		if _, _, err := cut("../../" + file); err != nil {
 			t.Error(err)
 		}
@@ -67,6 +67,9 @@ func TestCount(t *testing.T) {
 	rejected.attempts[0].final = false
 	// The crash is at 100, and this operation gets the first error at 110.
 	retried := operation{attempts: []attempt{{sent: at(50), ended: at(110)}, {sent: at(600), ended: at(650), succeeded: true}}, succeededLater: true}
+	retriedAfter := func(status int) operation { // long after the crash
+		return operation{attempts: []attempt{{sent: at(200), ended: at(250), status: status}, {sent: at(600), ended: at(650), succeeded: true}}, succeededLater: true}
+	}
 	serviceCrash := fault{}
 	proxyCrash := fault{failsClosed: true}
 	type counts struct{ duplicated, failed, inFlight, unrecovered, committed int }
@@ -82,6 +85,13 @@ func TestCount(t *testing.T) {
 		{"duplicate without a proxy", serviceCrash, direct, retried, 2, counts{duplicated: 1}, false},
 		{"duplicate with hold", proxyCrash, holding, retried, 2, counts{duplicated: 1}, true},
 		{"duplicate with resend", serviceCrash, resending, retried, 2, counts{duplicated: 1}, true},
+		{"repeated after a crash", serviceCrash, releasing, retried, 2, counts{duplicated: 1}, false},
+		{"repeated twice after a crash", serviceCrash, releasing, retried, 3, counts{duplicated: 1}, true},
+		{"repeated after a 500", serviceCrash, releasing, retriedAfter(500), 2, counts{duplicated: 1}, false},
+		{"repeated after a 500 with hold", serviceCrash, holding, retriedAfter(500), 2, counts{duplicated: 1}, true},
+		{"repeated after a timeout", serviceCrash, releasing, retriedAfter(0), 2, counts{duplicated: 1}, true},
+		{"repeated after a rejection", serviceCrash, releasing, retriedAfter(503), 2, counts{duplicated: 1}, true},
+		{"lost with release", proxyCrash, releasing, failure(90, 120, false), 1, counts{0, 1, 1, 1, 1}, true},
 		{"duplicate by a later retry", proxyCrash, holding, failure(90, 120, true), 2, counts{1, 1, 1, 0, 0}, true},
 		{"success without a commit", serviceCrash, direct, retried, 0, counts{}, true},
 		{"lost in flight at the crash", proxyCrash, holding, failure(90, 120, false), 1, counts{0, 1, 1, 1, 1}, false},
@@ -119,7 +129,7 @@ func TestVerdict(t *testing.T) {
 	baseline := result{failures: map[int]bool{1: false, 2: false}}
 	for want, results := range map[string][]result{
 		"met":        {{failures: map[int]bool{1: false}}, {failures: map[int]bool{2: false, 3: true, 4: true}}},
-		"**missed**": {{duplicated: 1}, {failures: map[int]bool{3: false}}},
+		"**missed**": {{failures: map[int]bool{3: false}}},
 	} {
 		for _, r := range results {
 			if got := r.verdict(baseline); got != want {
@@ -192,7 +202,7 @@ func TestReportFailsAndKeepsPages(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
-			pages := []string{readme, guarantees}
+			pages := []string{readme, guarantees, details}
 			for _, page := range pages {
 				wantError(t, os.MkdirAll(filepath.Dir(page), 0o700), "")
 				wantError(t, os.WriteFile(page, []byte(begin+end), 0o600), "")

@@ -1,11 +1,7 @@
 // Command faults counts the operations of a retrying client that are duplicated or fail when
 // something breaks, with no proxy, behind Caddy, and behind idemproxy. With -write, it updates the
-// tables in README.md and in docs/concepts/guarantees.md, which also describes the method.
-//
-// It exits with status 1, and writes nothing, if idemproxy duplicates an operation, does not repeat
-// a successful response, or misses the target by more than publishedMisses allows. With -short,
-// which must pass on a busy machine, an operation may miss the target if a later retry succeeds.
-// See also lossLimit.
+// tables in README.md, docs/concepts/guarantees.md, and the README in this directory, which
+// describes the method and when the command fails.
 package main
 
 import (
@@ -45,11 +41,11 @@ type table struct {
 func (o options) tables() []*table {
 	if o.short {
 		withoutSocket := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.socket })
-		return []*table{{library: stripeGo, faults: withoutSocket, subjects: []subject{direct, holding, resending}}}
+		return []*table{{library: stripeGo, faults: withoutSocket, subjects: []subject{direct, holding, releasing, resending}}}
 	}
 	return []*table{
-		{library: stripeGo, faults: faults, subjects: []subject{direct, retrying, holding, resending}},
-		{library: azcore, faults: faults, subjects: []subject{direct, holding, resending}},
+		{library: stripeGo, faults: faults, subjects: []subject{direct, retrying, holding, releasing, resending}},
+		{library: azcore, faults: faults, subjects: []subject{direct, holding, releasing, resending}},
 	}
 }
 
@@ -64,7 +60,7 @@ func main() {
 		var o options
 		flag.IntVar(&o.rounds, "rounds", 3, "number of outages in each cell")
 		flag.BoolVar(&o.short, "short", false, "run one round without Caddy, the socket, and the second library, don't wait for leases to expire, and tolerate a busy machine")
-		flag.BoolVar(&o.write, "write", false, "update the tables in "+readme+" and "+guarantees)
+		flag.BoolVar(&o.write, "write", false, "update the tables in "+readme+", "+guarantees+" and "+details)
 		flag.Parse()
 		err = run(ctx, o)
 	}

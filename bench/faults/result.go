@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
@@ -22,7 +23,8 @@ type result struct {
 	failed     int // the library gave up
 
 	// These count subsets of the failed operations.
-	inFlight    int // at a crash, or at an outage's first error if the last response was final
+	// at a crash, at their own error, or at an outage's first error if the last response was final
+	inFlight    int
 	unrecovered int // a later retry failed too; counted only for idemproxy
 	committed   int // of the unrecovered ones
 	lost        int // the unrecovered ones that were not in flight
@@ -51,7 +53,8 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 			r.reasons[o.reason()]++
 			// A request that was still waiting in the proxy at the first error doesn't count as in
 			// flight. Such a request was never forwarded, so its response is not final.
-			if r.failures[number] = o.inFlight(c.crashes) || o.final() && o.inFlight(first); r.failures[number] {
+			r.failures[number] = o.inFlight(c.crashes) || c.mishap(number) == serverError || o.final() && o.inFlight(first)
+			if r.failures[number] {
 				r.inFlight++
 			}
 			if c.subject.proxy == idemproxy && !o.succeededLater {
@@ -66,7 +69,7 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 			r.violations = errors.Join(r.violations, fmt.Errorf("%v: payment %d %s%s", c, number, problem, o.history()))
 		}
 	}
-	if c.subject == direct && (c.fault.losesResponses || c.fault.slowRequests) && r.duplicated == 0 {
+	if c.subject == direct && (c.fault.losesResponses || c.fault.mishap != none) && r.duplicated == 0 {
 		r.violations = errors.Join(r.violations, fmt.Errorf("%v: nothing was duplicated, so the fault was not injected", c))
 	}
 	if c.subject == direct && c.fault.losesResponses && !differed {
@@ -102,12 +105,14 @@ func (c *cell) violation(o operation, commits int, responses []string) string {
 		return "succeeded but was not committed"
 	case c.subject.proxy != idemproxy:
 		return ""
-	case commits > 1:
+	case commits > 1+c.allowedDuplicates(o):
 		return fmt.Sprintf("was committed %d times", commits)
 	case len(responses) > 1:
 		return fmt.Sprintf("got different responses: %#q", responses)
 	case o.err == nil && !o.succeededLater:
 		return "succeeded, but failed when it was repeated"
+	case c.subject == releasing && !succeeded && (!c.short || !o.inFlight(c.crashes)): // see retryLater
+		return "was lost, although nobody resolves the keys of this policy"
 	case c.fault.remedy != "" && !succeeded:
 		return "was lost despite " + c.fault.remedy
 	case c.fault.failsClosed && !succeeded && !o.inFlight(c.crashes):
@@ -115,6 +120,17 @@ func (c *cell) violation(o operation, commits int, responses []string) string {
 	default:
 		return ""
 	}
+}
+
+// allowedDuplicates returns how often idemproxy may run o again. With at least once, it may repeat
+// each attempt that was in flight at a crash or got a 500, the service's only error after a commit.
+func (c *cell) allowedDuplicates(o operation) (n int) {
+	for _, a := range o.attempts {
+		if c.subject == releasing && (a.overlaps(c.crashes) || a.status == http.StatusInternalServerError) {
+			n++
+		}
+	}
+	return n
 }
 
 // firstErrors returns when the first error of each outage reached the client, if any did while the
@@ -139,12 +155,11 @@ func firstErrors(operations []operation, outages []time.Time) (first []span) {
 
 // inFlight reports whether an attempt overlaps one of the spans.
 func (o operation) inFlight(spans []span) bool {
-	for _, s := range spans {
-		if slices.ContainsFunc(o.attempts, func(a attempt) bool { return !a.sent.After(s.to) && !a.ended.Before(s.from) }) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(o.attempts, func(a attempt) bool { return a.overlaps(spans) })
+}
+
+func (a attempt) overlaps(spans []span) bool {
+	return slices.ContainsFunc(spans, func(s span) bool { return !a.sent.After(s.to) && !a.ended.Before(s.from) })
 }
 
 // errorCode finds the proxy's code in an error of the library, which quotes the body.

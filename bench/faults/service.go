@@ -32,12 +32,21 @@ const (
 	spikeInterval = spikeWorkTime / workers / 4 // four times the capacity
 )
 
+// A mishap happens to a payment after its commit, but only the first time that it runs.
+type mishap string
+
+const (
+	none        mishap = ""
+	slow        mishap = "slow"
+	serverError mishap = "error"
+)
+
 // A service commits each payment to a PostgreSQL table.
 type service struct {
 	db           *pgxpool.Pool
 	table        string
 	deduplicates bool     // by operation ID, as resend requires
-	delayed      sync.Map // the numbers of the slow payments that have had their delay
+	repeated     sync.Map // the numbers of the payments that have had their mishap
 }
 
 // serve runs the service until ctx is done, and then finishes the requests in flight. For the
@@ -102,8 +111,7 @@ func (s *service) health(w http.ResponseWriter, r *http.Request) {
 }
 
 // pay takes 50 to 100 ms and commits halfway, even if the client has disconnected. A payment takes
-// the same time in every cell. A slow payment is slow only once, so a retry that is executed
-// succeeds.
+// the same time in every cell.
 func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 	number, err := strconv.Atoi(r.PostFormValue("number"))
 	if err != nil {
@@ -122,9 +130,15 @@ func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	time.Sleep(half)
-	if r.PostFormValue("slow") == "true" {
-		if _, again := s.delayed.LoadOrStore(number, true); !again {
+	if m := mishap(r.PostFormValue("mishap")); m != none {
+		_, again := s.repeated.LoadOrStore(number, true)
+		switch {
+		case again:
+		case m == slow:
 			time.Sleep(slowRequest)
+		default:
+			http.Error(w, "the receipt could not be sent", http.StatusInternalServerError)
+			return
 		}
 	}
 	if s.deduplicates {

@@ -13,10 +13,11 @@ type position struct {
 }
 
 // publishedMisses holds the number of operations per outage by which a cell may miss the target.
-// The section "Where the proxy costs operations" of the guarantees page must explain each entry.
+// The section "Known misses" of README.md in this directory must explain each entry.
 var publishedMisses = map[position]int{
 	{azcore, "Database restarts", holding}:          1,
 	{stripeGo, "`kill -9` of the proxy", holding}:   2,
+	{stripeGo, "`kill -9` of the proxy", releasing}: 2,
 	{stripeGo, "`kill -9` of the proxy", resending}: 2,
 }
 
@@ -50,7 +51,7 @@ func (t *table) check(o options) error {
 			limit := publishedMisses[position{t.library, r.fault.title, r.subject}] * o.rounds
 			if n := r.misses(results[0]); n > limit && !o.short {
 				errs = append(errs, fmt.Errorf("%s: the target was missed by %d, and the limit is %d; "+
-					"fix the cause, or explain it in %s and add it to publishedMisses", name, n, limit, guarantees))
+					"fix the cause, or explain it in %s and add it to publishedMisses", name, n, limit, details))
 			}
 		}
 	}
