@@ -150,7 +150,7 @@ func TestDocuments(t *testing.T) {
 	}
 	_, short, _, _ := cut("../"+readme, "summary")
 	_, long, _, _ := cut("../"+page, "summary")
-	if short != excerpt(long) || !strings.Contains(short, "\n| idemproxy") {
+	if short != "\n"+excerpt(long)+"\n" || strings.Contains(short, "?") {
 		t.Errorf("%s should have an excerpt of the summary table in %s; run make bench\n%s\n%s", readme, page, short, long)
 	}
 }

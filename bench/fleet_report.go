@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// fleetSections returns the names of the page's sections that the fleet generates, in order.
+// fleetSections returns the names of the sections that the fleet generates, in order.
 func fleetSections() []string { return []string{"fleet", "index", "fleet estimate"} }
 
-// publish prints the fleet's results and, with -write, updates the page.
+// publish prints the fleet's results and, with -write, updates their tables.
 func (f *fleet) publish() error {
 	for i, text := range []string{f.resultTable(), f.indexTable(), f.estimateTable()} {
 		fmt.Print("\n" + text)
 		if f.write {
-			if err := replace(page, fleetSections()[i], text); err != nil {
+			if err := replace(details, fleetSections()[i], text); err != nil {
 				return err
 			}
 		}

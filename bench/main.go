@@ -1,10 +1,6 @@
 // Command bench compares idemproxy with other reverse proxies in front of the same upstream. With
-// -write, it updates docs/concepts/performance.md, the chart on that page, and the table in
-// README.md. See docs/concepts/performance.md for the methodology.
-//
-// The benchmark builds the real binary and treats it as a black box. Each round also verifies
-// status codes, replay headers, bodies, and the number of upstream executions. Any mismatch aborts
-// the run. The benchmark requires Linux because it reads CPU time and memory usage from /proc.
+// -write, it updates docs/concepts/performance.md, its chart, README.md, and the README in this
+// directory, which describes the method.
 package main
 
 import (
@@ -83,7 +79,7 @@ func parse(args []string) (*bench, error) {
 	flags.DurationVar(&b.time, "time", time.Second, "duration of one measurement")
 	flags.IntVar(&b.records, "records", million, "number of records to preload into the \"full\" subject and the fleet's Redis")
 	flags.BoolVar(&b.detail, "detail", false, "with -only, also measure added latency, compression, and storage per key")
-	flags.BoolVar(&b.write, "write", false, "update "+page+", its chart and the table in "+readme)
+	flags.BoolVar(&b.write, "write", false, "update "+page+", its chart, "+readme+" and "+details)
 	if err := flags.Parse(args); err != nil {
 		return nil, err
 	}

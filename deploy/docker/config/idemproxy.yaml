@@ -9,6 +9,7 @@ server:
 
 upstream:
   health_path: /health     # should check the database; new keys wait while it fails
+  # capacity: 8 # requests that your service can run at once, per proxy; a spike then waits instead of failing
   response_timeout: 30s
 
 store:
@@ -35,6 +36,11 @@ routes:
     # identity_header: Authorization
     # identity: {permanent: true}
 
-  # Add other routes below. "<<: *default" copies the route above, with its optional key, identity, and reference.
+    # By default, an operation runs at most once, and you resolve the key of an interrupted one. If a loss is worse
+    # than a rare duplicate, choose at least once (docs/concepts/policies.md):
+    # on_unknown_outcome: release
+    # release_statuses: [401, 421, 425, 429, 5xx]
+
+  # Add other routes below. "<<: *default" copies the route above, with its optional key, identity, reference, and policy.
   # A webhook or form route must not copy it, because the copied settings override the route's preset.
   # - {<<: *default, name: orders, path: /orders, ttl: 72h}

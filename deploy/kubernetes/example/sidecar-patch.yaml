@@ -19,6 +19,13 @@
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_HEADER, value: Authorization}
 #   - {name: IDEMPROXY_DEFAULTS_IDENTITY_PERMANENT, value: "true"}
 #
+# By default, an operation runs at most once, and you resolve the key of an interrupted one. If a loss is worse
+# than a rare duplicate, choose at least once (docs/concepts/policies.md):
+#   - {name: IDEMPROXY_DEFAULTS_ON_UNKNOWN_OUTCOME, value: release}
+#   - {name: IDEMPROXY_DEFAULTS_RELEASE_STATUSES, value: "401,421,425,429,5xx"}
+# If your application rejects requests when it is busy, say how many a pod can run at once. A spike then waits:
+#   - {name: IDEMPROXY_UPSTREAM_CAPACITY, value: "8"}
+#
 # Don't add comments below: Kustomize produces invalid YAML if it merges them into a list in flow style.
 apiVersion: apps/v1
 kind: Deployment

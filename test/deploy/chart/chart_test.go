@@ -206,7 +206,7 @@ func TestSidecarPatch(t *testing.T) {
 	if out, err := validate(pasted); err == nil || !strings.Contains(string(out), "no client identity") {
 		t.Errorf("got %v, want a warning about the identity:\n%s", err, out)
 	}
-	choices := regexp.MustCompile(`(?m)(^#   - .*\n)+`).FindAllString(patch, -1)
+	choices := regexp.MustCompile(`(?m)(^#   - .*(IDENTITY|SCOPE).*\n)+`).FindAllString(patch, -1)
 	if len(choices) != 3 {
 		t.Fatalf("got the identities %q, want three", choices)
 	}

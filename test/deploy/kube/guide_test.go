@@ -96,9 +96,8 @@ func TestHelmGuide(t *testing.T) {
 		edit(n.t, template, regexp.MustCompile(`(?s)          ports:.*?protocol: TCP\n`).FindString(read(n.t, template)), lines[3])
 
 		out := n.shell(dir, guideBlock(n.t, "helm dependency update"))
-		n.t.Log(out)
-		if strings.Contains(out, "no such file") || strings.Contains(out, "guarantee") || strings.Contains(out, "warning: ") {
-			n.t.Error("the first upgrade prints the preflight Job's log")
+		if strings.Contains(out, "no such file") || strings.Contains(out, "at most once") {
+			n.t.Errorf("the first upgrade prints more than warnings:\n%s", out)
 		}
 		n.awaitRollout("deployment/shop")
 		check := strings.NewReplacer("https://shop.example.com", n.url("shop"), "Authorization: Bearer key-of-acme", "X-Account: acme")

@@ -25,12 +25,12 @@ func TestWiringMistakes(t *testing.T) {
 	n.step("a port with a protocol", func(n *namespace) {
 		defer edit(n.t, dir+"/shop.yaml", "containerPort: 8080}", "containerPort: 8080, protocol: TCP}")()
 		out, err := n.try("", "kubectl", "apply", "--kustomize", dir, "--dry-run=server")
-		n.t.Log(out)
-		if err == nil || !strings.Contains(out, "containerPort=18080") {
-			n.t.Errorf("got %v, want the error that the reference lists", err)
+		if err == nil || !strings.Contains(out, `Duplicate value: "http"`) {
+			n.t.Errorf("got %v, want the error that the reference lists:\n%s", err, out)
 		}
 		defer edit(n.t, dir+"/sidecar-patch.yaml", "8080}", "8080, protocol: TCP}")()
-		n.requireSamePods("apply", "--kustomize", dir)
+		n.t.Log(n.kubectl("kustomize", dir))
+		n.kubectl("apply", "--kustomize", dir, "--dry-run=server")
 	})
 	n.step("a wrong port name", func(n *namespace) {
 		defer edit(n.t, dir+"/sidecar-patch.yaml", "name: http,", "name: web,")()

@@ -15,35 +15,58 @@ import (
 )
 
 const (
-	screenshotFile    = "../../../docs/control-page.png"
 	screenshotWidth   = 1100
 	maxScreenshotSize = 150 << 10 // bytes
 )
 
-// TestScreenshot checks the screenshot in the documentation. To regenerate it, run:
+// TestScreenshots checks the screenshots in the documentation. To regenerate them, run:
 //
-//	UPDATE_GOLDEN=1 go test ./page -run Screenshot
-func TestScreenshot(t *testing.T) {
-	if os.Getenv("UPDATE_GOLDEN") != "" {
-		if err := os.WriteFile(screenshotFile, takeScreenshot(t), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	raw, err := os.ReadFile(screenshotFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if c, err := png.DecodeConfig(bytes.NewReader(raw)); err != nil || c.Width != screenshotWidth || len(raw) > maxScreenshotSize {
-		t.Errorf("got %d bytes, width %d (%v), want width %d and at most %d bytes", len(raw), c.Width, err, screenshotWidth, maxScreenshotSize)
-	}
-	text, err := os.ReadFile("../../../docs/reference/control-api.md")
-	if err != nil || !strings.Contains(string(text), "(../control-page.png)") {
-		t.Errorf("docs/reference/control-api.md does not include the screenshot (%v)", err)
+//	UPDATE_GOLDEN=1 make test SUITE=page ARGS='-run Screenshots'
+func TestScreenshots(t *testing.T) {
+	for _, shot := range []struct {
+		name, page string
+		take       func(*testing.T) []byte
+	}{
+		{"control-page.png", "docs/reference/control-api.md", captureStatusPage},
+		{"demo.png", "README.md", captureDemo},
+	} {
+		t.Run(shot.name, func(t *testing.T) {
+			file := "../../../docs/" + shot.name
+			if os.Getenv("UPDATE_GOLDEN") != "" {
+				if err := os.WriteFile(file, shot.take(t), 0o644); err != nil {
+					t.Fatal(err)
+				}
+			}
+			raw, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if c, err := png.DecodeConfig(bytes.NewReader(raw)); err != nil || c.Width != screenshotWidth || len(raw) > maxScreenshotSize {
+				t.Errorf("got %d bytes, width %d (%v), want width %d and at most %d bytes", len(raw), c.Width, err, screenshotWidth, maxScreenshotSize)
+			}
+			text, err := os.ReadFile("../../../" + shot.page)
+			if err != nil || !strings.Contains(string(text), "/"+shot.name+")") {
+				t.Errorf("%s does not include the screenshot (%v)", shot.page, err)
+			}
+		})
 	}
 }
 
-// takeScreenshot captures the page after about 55 seconds of varying traffic.
-func takeScreenshot(t *testing.T) []byte {
+// captureDemo captures the demo's first two experiments, after they have run.
+func captureDemo(t *testing.T) []byte {
+	b := open(t, startDemo(t), "/", "")
+	for _, card := range []string{"#twice-unguarded", "#twice-guarded", "#timeout-unguarded", "#timeout-guarded"} {
+		b.click(card + " button")
+		b.waitText(card+" .charges", "charge")
+	}
+	js[bool](b, `document.querySelectorAll('main > h2:nth-of-type(3), main > h2:nth-of-type(3) ~ *, nav, footer').forEach((e) => e.remove()) || true`)
+	js[bool](b, "document.activeElement.blur() || true")
+	b.resize(screenshotWidth, 400)
+	return quantize(t, b.screenshot("picture"))
+}
+
+// captureStatusPage captures the status page after about 55 seconds of varying traffic.
+func captureStatusPage(t *testing.T) []byte {
 	u := newUpstream(t)
 	twoRoutes := strings.Join(strings.Split(routes, "\n")[:3], "\n")
 	p := start(t, setup{upstream: u.URL, routes: strings.Replace(twoRoutes, "ttl: 24h", "ttl: 24h, reference: {json: /ref}", 1)})

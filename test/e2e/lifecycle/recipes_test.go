@@ -481,11 +481,7 @@ func TestStartersSecondRoute(t *testing.T) {
 	for _, file := range []string{"configs/idemproxy.yaml", "deploy/systemd/idemproxy.yaml", "deploy/docker/config/idemproxy.yaml"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
-			text, err := os.ReadFile(root + file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			config := regexp.MustCompile(`# (identity_header: Authorization|identity: \{permanent)`).ReplaceAllString(string(text), "$1")
+			config := regexp.MustCompile(`# (identity_header: Authorization|identity: \{permanent)`).ReplaceAllString(readStarter(t, file), "$1")
 			_, routes, _ := strings.Cut(config, "\nroutes:")
 			config = "store: {type: file}\nroutes:" + routes
 			up, store := harness.NewUpstream(t, harness.Created), ownStoreFile(t)
@@ -504,4 +500,48 @@ func TestStartersSecondRoute(t *testing.T) {
 			up.WantExecutions(t, 3)
 		})
 	}
+}
+
+// Each starter's comments offer at least once and a capacity, which work together with an identity.
+func TestStartersAtLeastOnce(t *testing.T) {
+	t.Parallel()
+	for name, config := range map[string]string{
+		"configs": readStarter(t, "configs/idemproxy.yaml"), "systemd": readStarter(t, "deploy/systemd/idemproxy.yaml"),
+		"Compose files": readStarter(t, "deploy/docker/config/idemproxy.yaml"),
+		"Compose guide": recipe(t, "docs/guides/compose.md", "2. Write the rules") + "    identity_header: X-Account\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			config := regexp.MustCompile(`# (identity_header: X-Account|on_unknown_outcome|release_statuses|capacity:)`).ReplaceAllString(config, "$1")
+			config = regexp.MustCompile(`(?m)^store:\n(  .*\n)+`).ReplaceAllString(config, "store: {type: file}\n")
+			file := filepath.Join(t.TempDir(), "idemproxy.yaml")
+			if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			validate := harness.Command("validate", "--strict", file)
+			validate.Env = append(validate.Env, "IDEMPROXY_UPSTREAM_URL=http://app:3000")
+			if out, err := validate.CombinedOutput(); err != nil || !strings.Contains(string(out), ": at least once") || !strings.Contains(config, "  capacity: 8") {
+				t.Fatalf("got %v, want at least once with a capacity:\n%s", err, out)
+			}
+
+			up := harness.NewUpstream(t, harness.DropConnection())
+			p := startRecipe(t, config, up, ownStoreFile(t)...)
+			r := harness.Request{Target: "/orders", Key: "order-6", Header: []string{"X-Account: acme"}}
+			p.Send(t, r).WantRejected(t, 502, "upstream_failed")
+			up.SetHandler(harness.Text(500, "failed"))
+			p.Send(t, r).WantFresh(t, 500)
+			up.SetHandler(harness.Created)
+			p.SendAndReplay(t, r, 201)
+			up.WantExecutions(t, 3)
+		})
+	}
+}
+
+func readStarter(t *testing.T, file string) string {
+	t.Helper()
+	text, err := os.ReadFile(root + file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }

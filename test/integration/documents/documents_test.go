@@ -62,7 +62,7 @@ func run(m *testing.M) int {
 // documents returns the paths of the documents to test, relative to the repository root.
 func documents(t *testing.T) []string {
 	t.Helper()
-	names := []string{"README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "test/README.md", "test/stress/chaos/README.md", "test/stress/abuse/README.md"}
+	names := []string{"README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "test/README.md", "test/stress/chaos/README.md", "test/stress/abuse/README.md", "bench/README.md", "bench/faults/README.md"}
 	err := fs.WalkDir(os.DirFS(root), "docs", func(name string, _ fs.DirEntry, err error) error {
 		if strings.HasSuffix(name, ".md") {
 			names = append(names, name)
@@ -89,7 +89,6 @@ var untested = []string{
 	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
 	"docs/reference/deployment.md: sh untested: test/deploy/docker runs it on a Docker engine",
 	"docs/guides/kubernetes.md: sh untested: test/deploy/kube runs it on a cluster",
-	"docs/guides/exactly-once.md: sql untested: the examples run these statements",
 	"docs/guides/exactly-once.md: sh untested: needs a service; make test SUITE=examples runs the script",
 	"docs/guides/reverse-proxies.md: apache untested: TestServerStatusStaysPrivate runs it",
 	"docs/guides/reverse-proxies.md: nginx untested: TestDocumentedNginxLocation runs it",

@@ -23,6 +23,12 @@ func fromGuide(t *testing.T, start string) string {
 	return excerpt(t, "docs/guides/overload.md", start, "\n```")
 }
 
+// atLeastOnce returns the settings of that policy, in YAML's flow style.
+func atLeastOnce(t *testing.T) string {
+	t.Helper()
+	return strings.ReplaceAll(excerpt(t, "docs/concepts/policies.md", "on_unknown_outcome: release", "\n```"), "\n   ", ",")
+}
+
 // releaseSetups returns the setups for an error that did nothing, and that carries the guide's
 // mark.
 func releaseSetups(t *testing.T) []setup {
@@ -31,7 +37,7 @@ func releaseSetups(t *testing.T) []setup {
 		{name: "no proxy", direct: true},
 		{name: "default", want: harm{lost: true}},
 		{name: "mark", rule: fromGuide(t, "release_if:")},
-		{name: "every 5xx", rule: fromGuide(t, "release_statuses:")},
+		{name: "at least once", rule: atLeastOnce(t)},
 	}
 }
 
@@ -82,7 +88,7 @@ func TestNginxDoesNotMarkExecutedRequest(t *testing.T) {
 			compare(t, []setup{
 				{name: "no proxy", direct: true, want: harm{duplicated: true}},
 				{name: "mark", rule: "methods: [PUT], " + fromGuide(t, "release_if:"), want: harm{lost: true}},
-				{name: "every 5xx", rule: "methods: [PUT], " + fromGuide(t, "release_statuses:"), want: harm{duplicated: true}},
+				{name: "at least once", rule: "methods: [PUT], " + atLeastOnce(t), want: harm{duplicated: true}},
 			}, func(t *testing.T, s setup) {
 				port, addr := testenv.FreePort(), testenv.FreeAddr()
 				up := harness.NewUpstreamOnPort(t, port, failure)

@@ -13,7 +13,10 @@ idemproxy:
   config:
     server: {listen: ":18080"} # applications often use the defaults, 8080 and 9090
     admin: {listen: ":19090"}
-    upstream: {url: http://127.0.0.1:8080, health_path: /health}
+    upstream:
+      url: http://127.0.0.1:8080
+      health_path: /health
+      # capacity: 8 # requests that your service can run at once, per proxy; a spike then waits instead of failing
     routes:
       # Guard every POST, PUT, PATCH and DELETE that has an Idempotency-Key. Other requests pass through.
       - name: default
@@ -31,3 +34,7 @@ idemproxy:
         # An API key that doesn't rotate:
         #   identity_header: Authorization
         #   identity: {permanent: true}
+        # By default, an operation runs at most once, and you resolve the key of an interrupted one. If a loss is worse
+        # than a rare duplicate, choose at least once (docs/concepts/policies.md):
+        #   on_unknown_outcome: release
+        #   release_statuses: [401, 421, 425, 429, 5xx]

@@ -1,0 +1,60 @@
+package integration
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
+)
+
+// The guide's sample clients retry a gateway's error with any 5xx status, but not a replayed error.
+func TestSampleClientsRetryServerErrors(t *testing.T) {
+	t.Parallel()
+	for language, command := range map[string][]string{"go": {"go", "run", "client.go"}, "python": {"python3", "client.py"}, "javascript": {"node", "client.mjs"}} {
+		for name, test := range map[string]struct {
+			service, gateway int // the status of the first attempt, at the service and at the gateway
+			want             string
+		}{
+			"gateway times out": {201, 524, "201 replay: true"},
+			"service fails":     {500, 500, "500"},
+		} {
+			t.Run(language+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				testenv.RequireProgram(t, command[0])
+				up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(test.service, "{}"), "  - {name: payments, path: /payments}")
+				var responses atomic.Int32
+				forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: p.Addr})
+				forward.ModifyResponse = func(res *http.Response) error {
+					if responses.Add(1) == 1 {
+						res.StatusCode = test.gateway
+					}
+					return nil
+				}
+				gateway := httptest.NewServer(forward)
+				defer gateway.Close()
+
+				source := find(t, "docs/guides/clients.md", "(?s)```"+language+"\n(.*?)```")
+				patient := strings.NewReplacer("http://127.0.0.1:8080", gateway.URL, "Timeout: time.Second", "Timeout: time.Minute", "timeout=1)", "timeout=60)", "timeout = 1000", "timeout = 60_000")
+				cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+				cmd.Dir = t.TempDir()
+				if err := os.WriteFile(filepath.Join(cmd.Dir, command[len(command)-1]), []byte(patient.Replace(source)), 0o600); err != nil {
+					t.Fatal(err)
+				}
+				out, _ := cmd.CombinedOutput() // Python raises an exception for an error response
+				if !strings.Contains(string(out), test.want) || responses.Load() != 2 {
+					t.Errorf("got %d attempts, want 2 and the result %q:\n%s", responses.Load(), test.want, out)
+				}
+				up.WantExecutions(t, 1)
+			})
+		}
+	}
+}
