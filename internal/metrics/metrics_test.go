@@ -32,6 +32,20 @@ func TestSeriesStartAtZero(t *testing.T) {
 	}
 }
 
+func TestRouteHasOnlyHistogramsThatItUses(t *testing.T) {
+	m := metrics.New("1.2.3")
+	r := m.Route("payments")
+	for _, want := range []int{0, 1} {
+		got := scrape(t, m)
+		for _, name := range []string{"idemproxy_overhead_seconds", "idemproxy_upstream_duration_seconds"} {
+			if len(got[name]) != want {
+				t.Errorf("after %d requests, got %s%v, want %[1]d histograms", want, name, got[name])
+			}
+		}
+		r.Executed(time.Millisecond, time.Millisecond)
+	}
+}
+
 func TestEvents(t *testing.T) {
 	const ms = time.Millisecond
 	for name, test := range map[string]struct {

@@ -84,7 +84,8 @@ func entries() [][2]string {
 const pageHead = "# Metrics\n\n" +
 	"<!-- Generated from the registered metrics: make generate -->\n\n" +
 	"The proxy serves Prometheus metrics at `/metrics` on the admin listener (`admin.listen`, `:9090` by default).\n\n" +
-	"The `route` label is the name of the matching route, and is empty for requests that match no route. Clients cannot influence label values.\n\n" +
+	"The `route` label is the name of the matching route, and is empty for requests that match no route. Clients cannot influence label values.\n" +
+	"Counters start at zero, but a route's histograms appear only when they are first used.\n\n" +
 	"To monitor the proxy, start with the included [alerting rules](../../deploy/prometheus/rules.yaml) and [Grafana dashboard](../../deploy/grafana/idemproxy.json).\n" +
 	"[Troubleshooting](../operations/troubleshooting.md) explains how to respond to the alerts.\n"
 
@@ -98,7 +99,9 @@ The standard ` + "`go_*`" + ` (goroutines, memory, garbage collection) and ` + "
 func registered(t *testing.T) map[string]*dto.MetricFamily {
 	t.Helper()
 	m := metrics.New("1.2.3")
-	m.Route("payments").EnableObserveMode()
+	r := m.Route("payments")
+	r.EnableObserveMode()
+	useHistograms(r)
 	m.StoreUsage(map[string]float64{"max_entries": 0, "max_bytes": 0, "max_size": 0, "index": 0, "disk": 0, "maxmemory": 0})
 	m.UnresolvedKeys(time.Now(), map[string]metrics.Unresolved{"payments": {}})
 	parser := expfmt.NewTextParser(model.UTF8Validation)
@@ -113,6 +116,15 @@ func registered(t *testing.T) map[string]*dto.MetricFamily {
 		}
 	}
 	return ours
+}
+
+// useHistograms counts a request of each outcome, which creates all of the route's histograms.
+func useHistograms(r *metrics.Route) {
+	r.Executed(0, 0)
+	r.Replayed(0)
+	r.Rejected("missing_key", 0)
+	r.Released(0, 0)
+	r.Failed("upstream_failed", 0)
 }
 
 // labelValues returns the set of values of each label in family.
