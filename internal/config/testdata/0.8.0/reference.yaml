@@ -21,6 +21,9 @@ server:
   shutdown_grace: 30s        # time after drain_delay for in-flight requests to finish and be recorded
   # Peers whose X-Forwarded-* and Forwarded headers are trusted: CIDRs, addresses, loopback, private
   trusted_proxies: [loopback, private]
+  # append adds a trusted peer's address to its X-Forwarded-For, unless the peer is localhost. preserve doesn't,
+  # and is safe only if every trusted peer is a gateway that appends its client's address.
+  forwarded_for: append
 
 admin:
   listen: ":9090"            # /metrics, /healthz, /readyz; "" = disabled
@@ -35,6 +38,7 @@ upstream:
   url: http://127.0.0.1:3000 # http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
   health_path: ""            # such as /health, which should check the database; new keys wait while it fails; "" = /, none = no probes
   response_timeout: 5m       # for guarded requests; a timeout leaves an unknown outcome
+  capacity: 0                # new keys to forward at a time; others wait for up to 30s; 0 means no limit
   keep_alive: true           # reuse upstream connections; set to false for legacy servers
   max_idle_conns: 256        # idle keep-alive connections to retain in each pool
   max_connection_age: 10s    # an older connection gets no new requests; 0 means no limit

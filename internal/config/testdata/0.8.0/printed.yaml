@@ -15,6 +15,7 @@ server:
   trusted_proxies:
     - loopback
     - private
+  forwarded_for: append
 admin:
   listen: :9090
   ready_requires_store: startup
@@ -26,6 +27,7 @@ upstream:
   url: http://127.0.0.1:3000
   health_path: ""
   response_timeout: 5m
+  capacity: 0
   keep_alive: true
   max_idle_conns: 256
   max_connection_age: 10s
