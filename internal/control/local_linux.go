@@ -30,18 +30,24 @@ func localName(listen string) string {
 	return localPrefix + net.JoinHostPort(host, port)
 }
 
-// localNames returns the socket names that an instance on the given address can have. An instance
-// that listens on all addresses also serves a loopback address.
-func localNames(listen string) []string {
+// matchingNames returns those of the sockets' names that the address listen selects, or all if it
+// is empty. A loopback address also selects an instance that listens on all addresses.
+func matchingNames(names []string, listen string) []string {
+	if listen == "" {
+		return names
+	}
 	addr, err := net.ResolveTCPAddr("tcp", listen) // a socket is never named after a host name
 	if err != nil {
 		return nil
 	}
-	names := []string{localName(addr.String())}
-	if addr.IP.IsLoopback() {
-		names = append(names, localName(":"+strconv.Itoa(addr.Port)))
+	name := localName(addr.String())
+	if !slices.Contains(names, name) && addr.IP.IsLoopback() {
+		name = localName(":" + strconv.Itoa(addr.Port))
 	}
-	return names
+	if !slices.Contains(names, name) {
+		return nil
+	}
+	return []string{name}
 }
 
 // listenLocal listens for commands such as `idemproxy drain`.
@@ -104,8 +110,7 @@ func LocalClient(listen string) (*http.Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the proxy's socket: %w", err)
 	}
-	wanted := localNames(listen)
-	var all, matches []string
+	var all []string
 	for line := range strings.Lines(string(sockets)) {
 		const listening = "00010000"
 		// The columns of /proc/net/unix are address, references, protocol, flags, type, state,
@@ -118,16 +123,15 @@ func LocalClient(listen string) (*http.Client, error) {
 		if strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r > '~' }) {
 			continue // not an address, and unsafe to print
 		}
-		all = append(all, strings.TrimPrefix(name, localPrefix))
-		if listen == "" || slices.Contains(wanted, name) {
-			matches = append(matches, name)
-		}
+		all = append(all, name)
 	}
+	matches := matchingNames(all, listen)
 	switch {
 	case len(all) == 0:
 		return nil, errors.New("no running idemproxy found; run this command in the proxy's container or network namespace")
 	case len(matches) != 1:
-		return nil, fmt.Errorf("select an instance with --instance; running instances: %s", strings.Join(all, ", "))
+		running := strings.ReplaceAll(strings.Join(all, ", "), localPrefix, "")
+		return nil, fmt.Errorf("select an instance with --instance; running instances: %s", running)
 	}
 	return &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context,
 		_, _ string,

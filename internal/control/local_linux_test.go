@@ -5,6 +5,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"runtime"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -60,21 +61,15 @@ func TestLocalCommands(t *testing.T) {
 	}
 }
 
-func TestLoopbackAddressSelectsInstanceOnAllAddresses(t *testing.T) {
-	requests, err := net.Listen("tcp", ":0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer requests.Close()
-	local, err := listenLocal(requests.Addr())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer local.Close()
-	_, port, _ := net.SplitHostPort(requests.Addr().String())
-	for host, want := range map[string]bool{"": true, "127.0.0.1": true, "localhost": true, "192.0.2.1": false} {
-		if _, err := LocalClient(net.JoinHostPort(host, port)); (err == nil) != want {
-			t.Errorf("host %q: got error %v, want a match: %t", host, err, want)
+func TestAddressSelectsInstance(t *testing.T) {
+	// Anyone can bind the last name, which must not hide the instance before it.
+	names := []string{localName(":8080"), localName("127.0.0.1:8081"), localName(":8081")}
+	for listen, want := range map[string][]string{
+		"": names, ":8080": names[:1], "127.0.0.1:8080": names[:1], "localhost:8080": names[:1],
+		"127.0.0.1:8081": names[1:2], "192.0.2.1:8080": nil, ":8082": nil,
+	} {
+		if got := matchingNames(names, listen); !slices.Equal(got, want) {
+			t.Errorf("%q: got %q, want %q", listen, got, want)
 		}
 	}
 }
