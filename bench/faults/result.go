@@ -23,7 +23,7 @@ type result struct {
 	failed     int // the library gave up
 
 	// These count subsets of the failed operations.
-	// at a crash, at their own error, or at an outage's first error if the last response was final
+	// at a crash, at their mishap, or at an outage's first error if the last response was final
 	inFlight    int
 	unrecovered int // a later retry failed too; counted only for idemproxy
 	committed   int // of the unrecovered ones

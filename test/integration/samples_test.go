@@ -21,7 +21,8 @@ func TestSampleClientsRetryServerErrors(t *testing.T) {
 	t.Parallel()
 	for language, command := range map[string][]string{"go": {"go", "run", "client.go"}, "python": {"python3", "client.py"}, "javascript": {"node", "client.mjs"}} {
 		for name, test := range map[string]struct {
-			service, gateway int // the status of the first attempt, at the service and at the gateway
+			// the status of the first attempt, at the service and at the gateway
+			service, gateway int
 			want             string
 		}{
 			"gateway times out": {201, 524, "201 replay: true"},

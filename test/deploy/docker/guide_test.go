@@ -96,7 +96,7 @@ var shapes = map[string]shape{
 		compose: `services: {` + shopService + `}, ` + nginxService + `}`,
 		files:   map[string]string{"nginx.conf": `server { location / { proxy_pass http://app:3000; } }`},
 		adopt: func(t *testing.T, p *project) {
-			lines := find(t, read(t, root+"/docs/"+string(guide)), "resolver [^`]+")
+			lines := reference.block(t, "resolver")
 			p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(lines, "$", "$$"))
 			p.compose(t, "restart", "nginx")
 		},

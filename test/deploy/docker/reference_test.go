@@ -115,7 +115,7 @@ func TestAddingAnIdentity(t *testing.T) {
 			p.pause(t, proxy)
 		}
 		// The clients retry immediately, so they need no more time.
-		run(t, p.shell(readProcedure(t, string(changingKeys), "### In Docker Compose").code(t, "docker compose stop")))
+		run(t, p.shell(readProcedure(t, string(changingKeys), "## In Docker Compose").code(t, "docker compose stop")))
 		p.edit(t, rules, `(?s)routes:.*`, changingKeys.block(t, "version: 2")+changingKeys.block(t, heldKey))
 		p.up(t)
 	})

@@ -86,7 +86,7 @@ func TestHelmGuide(t *testing.T) {
 
 	n.step("add the sidecar", func(n *namespace) {
 		edit(n.t, values, "livenessProbe:\n  httpGet:\n    path: /\n    port: http", "livenessProbe:\n  httpGet:\n    path: /\n    port: 8080")
-		write(n.t, dir+"/Chart.yaml", read(n.t, dir+"/Chart.yaml")+guideBlock(n.t, "dependencies:"))
+		write(n.t, dir+"/Chart.yaml", read(n.t, dir+"/Chart.yaml")+strings.ReplaceAll(guideBlock(n.t, "dependencies:"), "CHECKOUT", "../idemproxy"))
 		write(n.t, values, read(n.t, values)+guideBlock(n.t, "mode: sidecar"))
 		edit(n.t, values, "registry.example.com/", "")
 		edit(n.t, values, "# identity_header: X-Account\n        # ", "identity_header: X-Account\n        ")
