@@ -36,7 +36,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#an-instance-is-down
 
       # The gauge includes the requests of a crashed instance. The counters don't have to wait for a scan of the store,
-      # but mean nothing on a route whose retries are forwarded. The gauge leaves out routes that release their keys.
+      # but need no operator on a route whose retries are forwarded. The gauge leaves out routes that release their keys.
       - alert: IdemproxyUnknownOutcome
         expr: |
           max by (namespace, job, route) (idemproxy_unresolved_keys) > 0
