@@ -206,15 +206,14 @@ func TestLegacyDeploys(t *testing.T) {
 	p.up(t)
 	p.wantReplaced(t, "shop")
 
-	p.testRedeployProxies(t)
-
 	// Docker gives a new container the lowest free address, so occupy each proxy's old one.
 	network := docker(t, "inspect", "--format", "{{.HostConfig.NetworkMode}}", p.container(t, "nginx"))
 	address := func(container string) string {
 		return docker(t, "inspect", "--format", fmt.Sprintf("{{(index .NetworkSettings.Networks %q).IPAddress}}", network), container)
 	}
 	paid := p.pay(t)
-	p.flawless(t, func() {
+	result := p.underLoad(t, func(*traffic.Load) {
+		run(t, p.redeploy(bothProxies...))
 		for _, proxy := range bothProxies {
 			old := address(p.container(t, proxy))
 			p.compose(t, "stop", proxy)
@@ -226,4 +225,9 @@ func TestLegacyDeploys(t *testing.T) {
 			p.awaitRotation(t, proxy, paid)
 		}
 	})
+	// nginx doesn't poll /readyz, so a connection can be in the accept queue of a proxy that stops.
+	// nginx then repeats a GET, but leaves a POST to the client.
+	if result.UnguardedFailed > 0 || result.Completed != len(result.Keys) {
+		t.Error("want no failed GET requests, and every payment to complete")
+	}
 }
