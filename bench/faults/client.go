@@ -49,7 +49,7 @@ type client struct {
 
 func key(number int) string { return fmt.Sprint("payment-", number) }
 
-// pay calls the library once.
+// pay makes one payment, including the retries that the library makes by itself.
 func (c *client) pay(ctx context.Context, number int, m mishap) operation {
 	r := &recorder{next: c.transport, number: number, responses: c.responses}
 	form := url.Values{"number": {strconv.Itoa(number)}, "mishap": {string(m)}}

@@ -112,7 +112,7 @@ func (c *cell) violation(o operation, commits int, responses []string) string {
 	case o.err == nil && !o.succeededLater:
 		return "succeeded, but failed when it was repeated"
 	case c.subject == releasing && !succeeded && (!c.short || !o.inFlight(c.crashes)): // see retryLater
-		return "was lost, although nobody resolves the keys of this policy"
+		return "was lost, although at least once must execute a later retry"
 	case c.fault.remedy != "" && !succeeded:
 		return "was lost despite " + c.fault.remedy
 	case c.fault.failsClosed && !succeeded && !o.inFlight(c.crashes):
@@ -122,8 +122,9 @@ func (c *cell) violation(o operation, commits int, responses []string) string {
 	}
 }
 
-// allowedDuplicates returns how often idemproxy may run o again. With at least once, it may repeat
-// each attempt that was in flight at a crash or got a 500, the service's only error after a commit.
+// allowedDuplicates returns how many extra executions of o are acceptable. Only at least once
+// allows any: one for each attempt that was in flight at a crash or got a 500. The service's other
+// errors come before its commit.
 func (c *cell) allowedDuplicates(o operation) (n int) {
 	for _, a := range o.attempts {
 		if c.subject == releasing && (a.overlaps(c.crashes) || a.status == http.StatusInternalServerError) {

@@ -30,8 +30,8 @@ func localName(listen string) string {
 	return localPrefix + net.JoinHostPort(host, port)
 }
 
-// matchingNames returns those of the sockets' names that the address listen selects, or all if it
-// is empty. A loopback address also selects an instance that listens on all addresses.
+// matchingNames returns the socket names that match the address listen, or all names if listen is
+// empty. A loopback address without an exact match selects the instance on all addresses.
 func matchingNames(names []string, listen string) []string {
 	if listen == "" {
 		return names

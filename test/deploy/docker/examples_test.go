@@ -193,7 +193,7 @@ func TestLegacyShop(t *testing.T) {
 	wantExit(t, browse("cart/add", "-d", "", "-w", "%{http_code} %{redirect_url}"), 0, fmt.Sprintf("%d https://%s:8443/", http.StatusFound, p.host))
 }
 
-// nginx follows proxies that are replaced under traffic, although each gets a new address.
+// When a proxy is replaced under traffic and gets a new address, nginx finds that address.
 func TestLegacyDeploys(t *testing.T) {
 	parallel(t)
 	p := newProject(t, "legacy/compose.yaml")
