@@ -41,7 +41,7 @@ type operation struct {
 	failures prometheus.Counter
 }
 
-// New returns a Metrics with all series at zero. The version is exported as a label of
+// New returns a Metrics with all counters at zero. The version is exported as a label of
 // idemproxy_build_info.
 func New(version string) *Metrics {
 	f := factory{registry: prometheus.NewRegistry()}
