@@ -390,6 +390,7 @@ func FuzzDerivedKey(f *testing.F) {
 	for _, seed := range []string{
 		`{"event":{"id":"abc"}}`, `{"event":{"id":12}}`, `{"event":{"id":""}}`, `{"event":{"id":"a","id":"b"}}`, `{"event":[1]}`,
 		"id=1&a=2", "id=%zz", "id=1;a", "a&id", `{"event":{"id":"\ud800"}}`, `{"event":{"id":[]}}`, `{"event":{"id":-1e5}} `,
+		`{"event":{"id":"longer than max_key_length"}}`, `{"event":{"id":"nil"}}`,
 	} {
 		f.Add(seed)
 	}
@@ -419,11 +420,8 @@ func FuzzDerivedKey(f *testing.F) {
 			key = id.String()
 		}
 		var want rejection.Reason
-		switch {
-		case key == "":
+		if key == "" || slices.Contains(placeholders, key) {
 			want = rejection.MissingKey
-		case len(key) > 8:
-			want = rejection.InvalidKey
 		}
 		op, rej := derivingRule(t, byJSON).Operation(policy.Scope{}, "", post("/x", text))
 		wantRejection(t, rej, want, "")

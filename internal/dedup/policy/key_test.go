@@ -169,10 +169,15 @@ func FuzzKey(f *testing.F) {
 	})
 }
 
+// placeholders are the texts of unset variables, which are not keys.
+var placeholders = []string{
+	"undefined", "null", "None", "nil", "<nil>", "NaN", "[object Object]",
+	"00000000-0000-0000-0000-000000000000",
+}
+
 // referenceKey is a slow but simple key parser that uses a table of the allowed characters.
 func referenceKey(value string, limit int) (key string, ok bool) {
 	const printable = "!\"#$%&'()*+,-./0123456789:;<=>?@ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~"
-	placeholders := []string{"undefined", "null", "None", "nil", "<nil>", "NaN", "[object Object]", "00000000-0000-0000-0000-000000000000"}
 	if slices.Contains(placeholders, strings.Trim(value, `"`)) {
 		return "", false
 	}
