@@ -139,6 +139,13 @@ func TestLostClaimIsNotSent(t *testing.T) {
 	r.wantLost(0)
 }
 
+// A dial ends 0.4 ms before the lease does, but the store has rounded that end down.
+func TestClaimIsSentInItsLastMillisecond(t *testing.T) {
+	run(t, scenario{Seed: 17988837612207, TTL: 4 * sec, Resend: true, Interval: 323 * ms, Faults: []fault{
+		killed.at(2983*ms, 3783*ms).on(1), packetsDropped.at(3098*ms, 6878*ms), storeSilent.at(6350*ms, 12910*ms),
+	}})
+}
+
 // The pooled connections carry all payments, until max_connection_age. The store is slow enough
 // that requests often find a connection just after another has failed to dial. They must not close
 // it.

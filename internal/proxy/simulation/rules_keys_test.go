@@ -39,7 +39,13 @@ func (d *delivery) checkClaimed() {
 		if !slices.ContainsFunc(r.calls(), acknowledged) {
 			r.reportCritical("forwarded without a claim")
 		}
-		if d.keyState != driver.Claimed { // an operator may release such a key at any moment
+		// stores count whole milliseconds, so a lease may end there up to 1 ms early
+		isInLastMillisecond := slices.ContainsFunc(r.calls(), func(c *storeCall) bool {
+			left := c.from + in.lease() - d.from
+			return (c.action == claim || c.action == renew) && c.err == nil && 0 < left && left < ms
+		})
+		// an operator may release such a key at any moment
+		if d.keyState != driver.Claimed && !isInLastMillisecond {
 			r.reportCritical("forwarded after its claim was lost")
 		}
 		if c := r.op.lastWrite(release, d.to); c != nil && c.applied > d.from {
