@@ -169,7 +169,7 @@ func FuzzKey(f *testing.F) {
 	})
 }
 
-// placeholders are the texts of unset variables, which are not keys.
+// placeholders are what programming languages print for an unset variable. They are invalid keys.
 var placeholders = []string{
 	"undefined", "null", "None", "nil", "<nil>", "NaN", "[object Object]",
 	"00000000-0000-0000-0000-000000000000",

@@ -122,8 +122,7 @@ func TestAddingAnIdentity(t *testing.T) {
 	p.retryHeldKey(t, "outcome_unknown")
 	wantExit(t, p.command("curl", "-sS", "-d", "", "-H", "Idempotency-Key: k", p.url+"/payments"), 0, "missing_identity")
 
-	// To delete the held key's route, first give it the default route's key settings, then remove
-	// it.
+	// Give the held key's route the default route's key settings, and then delete the route.
 	for _, step := range [][2]string{{`order-17\}`, "${0}, identity_header: X-Account, replay_scope_headers: [], version: 2"}, {".*held-order-17.*", ""}} {
 		p.compose(t, append([]string{"stop"}, bothProxies...)...)
 		p.edit(t, rules, step[0], step[1])
