@@ -82,6 +82,12 @@ func TestRouteForRootNeedsHealthPath(t *testing.T) {
 // The gateway redirects plain HTTP without asking the service, so such a probe would always pass.
 func TestProbeIsNotRedirectedToHTTPS(t *testing.T) {
 	t.Parallel()
+	for _, header := range []string{"X-Forwarded-Proto", "X_FORWARDED_PROTO"} {
+		t.Run(header, func(t *testing.T) { testProbeIsNotRedirected(t, header) })
+	}
+}
+
+func testProbeIsNotRedirected(t *testing.T, header string) {
 	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
 	s.SetProbeHandler(func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		switch {
@@ -93,7 +99,7 @@ func TestProbeIsNotRedirectedToHTTPS(t *testing.T) {
 		}
 	})
 	secure := func(req harness.Request) harness.Request {
-		req.Header = []string{"X-Forwarded-Proto: https"}
+		req.Header = []string{header + ": https"}
 		return req
 	}
 	s.Send(t, secure(s.newPayment())).WantFresh(t, 201)
