@@ -40,6 +40,9 @@ func (l Limit) ReceiveWindows() int64 { return int64(l) / 16 }
 // likewise how many large bodies may be parsed. No other limit counts the copies that they make.
 func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }
 
+// MediumParsers returns how many requests with a body of up to 64 KiB may be parsed concurrently.
+func (l Limit) MediumParsers() int { return 2 * l.LargeOperations() }
+
 // Frames returns how many compressed records of 16 to 64 KiB may wait for the decompressor.
 func (l Limit) Frames() int { return 32 * l.LargeOperations() }
 

@@ -56,16 +56,17 @@ func SameTarget(a, b string) bool { return normalizeTarget(a) == normalizeTarget
 // Location header.
 func normalizeTarget(target string) string {
 	path, query, _ := strings.Cut(target, "?")
-	segments := strings.Split(path, "/")
-	for i, segment := range segments {
+	var normalized strings.Builder
+	for segment := range strings.SplitSeq(path, "/") {
 		if decoded, err := url.PathUnescape(segment); err == nil {
-			segments[i] = url.PathEscape(decoded)
+			segment = url.PathEscape(decoded)
 		}
+		normalized.WriteString("/" + segment)
 	}
 	if decoded, err := url.QueryUnescape(query); err == nil {
 		query = decoded
 	}
-	return strings.Join(segments, "/") + "?" + query
+	return normalized.String()[1:] + "?" + query
 }
 
 func hopID(root driver.ID, target string) driver.ID {

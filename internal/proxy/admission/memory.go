@@ -64,13 +64,14 @@ func (m *Memory) freeBody() {
 // reserveReplay replaces the memory for the request body with the memory that the replay needs.
 func (m *Memory) reserveReplay(replay *dedup.Replay) bool {
 	m.freeBody()
+	header := replay.HeaderSize()
 	switch {
 	case replay.Reader == nil:
-		return m.bodies.GrowForReplay(int64(len(replay.Body)))
+		return m.bodies.GrowForReplay(header + int64(len(replay.Body)))
 	case replay.Reader.Live:
-		return m.bodies.GrowForFollower(dedup.PartSize)
+		return m.bodies.GrowForFollower(header + dedup.PartSize)
 	default:
-		return m.bodies.GrowForReplay(dedup.PartSize)
+		return m.bodies.GrowForReplay(header + dedup.PartSize)
 	}
 }
 

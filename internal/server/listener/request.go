@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,8 @@ const (
 	// ordinaryHeaderCost is the cost of a header of about 16 KiB. Larger ones have a lower
 	// priority.
 	ordinaryHeaderCost = 40 << 10
+	// cookieCost covers the parsing of a cookie, and a Set-Cookie line for it.
+	cookieCost = 256
 )
 
 // streamWindow returns the HTTP/2 receive window of a stream, which is how much of an upload
@@ -52,6 +55,7 @@ type Request struct {
 	request *http.Request
 	conn    *clientConn // nil if the request did not come from a Server
 	header  int64       // cost of the header
+	cookies int64       // cost of an excessive number of cookies; see admitCookies
 	body    trackedBody
 
 	mu     sync.Mutex
@@ -94,9 +98,28 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 	if q.conn != nil && q.conn.endSpare != nil {
 		w.Header().Set("Connection", "close")
 		q.reject()
-	} else if connHeaders > l.ClientMemory()/4 || !q.Grow(cost, share) {
+	} else if connHeaders > l.ClientMemory()/4 || !q.admitCookies() || !q.Grow(cost, share) {
 		q.reject()
 	}
+}
+
+// ordinaryCookies is more than any browser sends. Chrome and Firefox keep 180 for each domain.
+const ordinaryCookies = 500
+
+// admitCookies reports whether there is memory for the request's cookies. A sign-out may answer
+// each one with a Set-Cookie line, so thousands of them take megabytes until the response is sent.
+// They have a limit of their own, or a few such requests could use up the client memory.
+func (q *Request) admitCookies() bool {
+	n := 0
+	for _, line := range q.request.Header["Cookie"] {
+		n += strings.Count(line, ";") + 1
+	}
+	if n <= ordinaryCookies {
+		return true
+	}
+	q.cookies = int64(n) * cookieCost
+	others := q.server.cookies.Add(q.cookies) - q.cookies
+	return others < q.server.options.Limits.ClientMemory()/4
 }
 
 // reject prepares the request for its rejection. Rejections do not count toward the client memory,
@@ -185,6 +208,9 @@ func (q *Request) End() {
 	// comes last, because the connection then counts as idle, and may be closed to free memory.
 	q.Close()
 	q.Detach()
+	if q.cookies > 0 {
+		q.server.cookies.Add(-q.cookies)
+	}
 	if q.expiry != nil {
 		q.expiry.Stop()
 		q.server.rejecting.Add(-1)

@@ -1,0 +1,59 @@
+package limits
+
+import (
+	"net/http"
+	"runtime"
+
+	"idemproxy/internal/budget"
+)
+
+// Sizes that divide requests into small, medium, and large ones, in bytes.
+const (
+	MaxSmallRequest = 4 << 10  // target, header, and body together
+	maxMediumBody   = 64 << 10 // the listener limits the target and header to as much again
+)
+
+// Parsers limits how many requests are parsed concurrently. A client chooses the number of its
+// parameters, cookies, and fields, so parsing can briefly take 50 times a request's size, and no
+// other limit counts that memory. The number of CPUs is no bound, because the garbage collector
+// suspends goroutines while they allocate.
+//
+// Small requests never wait, and medium ones never wait behind large ones. A nil *Parsers sets no
+// limit.
+type Parsers struct {
+	medium, large chan struct{} // semaphores
+}
+
+// NewParsers returns the limit that fits the process's memory.
+func NewParsers() *Parsers {
+	cpus, memory := runtime.GOMAXPROCS(0), budget.Current()
+	return &Parsers{
+		medium: make(chan struct{}, min(2*cpus, memory.MediumParsers())),
+		large:  make(chan struct{}, min(cpus, memory.LargeOperations())),
+	}
+}
+
+// Do calls parse once the limit allows it. parse may read r's target and header, and bodySize bytes
+// of its body. It must not call Do, or wait for a client or a server.
+func (p *Parsers) Do(r *http.Request, bodySize int, parse func()) {
+	if p != nil && headSize(r)+bodySize > MaxSmallRequest {
+		semaphore := p.medium
+		if bodySize > maxMediumBody {
+			semaphore = p.large
+		}
+		semaphore <- struct{}{}
+		defer func() { <-semaphore }()
+	}
+	parse()
+}
+
+// headSize returns the size of r's target and header values.
+func headSize(r *http.Request) int {
+	n := len(r.RequestURI)
+	for _, values := range r.Header {
+		for _, value := range values {
+			n += len(value)
+		}
+	}
+	return n
+}
