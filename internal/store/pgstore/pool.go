@@ -131,6 +131,12 @@ func (c Config) parse() (*pgxpool.Config, error) {
 	return parsed, nil
 }
 
+// CheckURLFile returns the error that Open would report for the file that url_file names.
+func (Config) CheckURLFile(file string) error {
+	_, err := Config{URLFile: file}.parse()
+	return err
+}
+
 // parseURL parses a connection URL. Its errors never quote text that could be a password.
 func parseURL(address string) (*pgxpool.Config, error) {
 	if _, _, ok := splitURL(address); !ok {
