@@ -28,7 +28,7 @@ var (
 	direct    = subject{title: "No proxy"}
 	retrying  = subject{title: "Caddy, retrying", proxy: caddy}
 	holding   = subject{title: "At most once", proxy: idemproxy, rule: "on_unknown_outcome: hold"} // the default
-	releasing = subject{title: "At least once", proxy: idemproxy, rule: "on_unknown_outcome: release, release_statuses: [401, 421, 425, 429, 5xx]"}
+	releasing = subject{title: "At least once", proxy: idemproxy, rule: "on_unknown_outcome: at-least-once"}
 	resending = subject{title: "Exactly once", proxy: idemproxy, rule: "on_unknown_outcome: resend"}
 )
 

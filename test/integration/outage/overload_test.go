@@ -23,10 +23,10 @@ func fromGuide(t *testing.T, start string) string {
 	return excerpt(t, "docs/guides/overload.md", start, "\n```")
 }
 
-// atLeastOnce returns the settings of that policy, in YAML's flow style.
+// atLeastOnce returns the documented setting for that policy.
 func atLeastOnce(t *testing.T) string {
 	t.Helper()
-	return strings.ReplaceAll(excerpt(t, "docs/concepts/policies.md", "on_unknown_outcome: release", "\n```"), "\n   ", ",")
+	return excerpt(t, "docs/concepts/policies.md", "on_unknown_outcome: at-least-once", "\n```")
 }
 
 // releaseSetups returns the setups for an error that did nothing, and that carries the guide's
