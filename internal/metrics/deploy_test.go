@@ -153,6 +153,9 @@ func TestDashboard(t *testing.T) {
 			if strings.Count(target.Expr, "{") != strings.Count(target.Expr, `{namespace=~"$namespace",job=~"$job"`) {
 				t.Errorf("panel %q ignores the namespace or job filter: %s", p.Title, target.Expr)
 			}
+			if !strings.Contains(target.Expr, "idemproxy_") {
+				t.Errorf("panel %q includes other services when the job is All: %s", p.Title, target.Expr)
+			}
 			if !aggregation.MatchString(target.Expr) || strings.Contains(target.Legend, "{{instance}}") {
 				t.Errorf("panel %q draws a line for each instance, which is unreadable with 100 pods: %s", p.Title, target.Expr)
 			}

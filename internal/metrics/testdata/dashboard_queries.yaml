@@ -98,9 +98,9 @@ groups:
   - record: panel_25_4
     expr: "max(idemproxy_key_settings_mismatches{namespace=~\".*\",job=~\".*\"})"
   - record: panel_25_5
-    expr: "max by (limit) (idemproxy_store_usage_ratio{namespace=~\".*\",job=~\".*\"})"
-  - record: panel_25_6
     expr: "max(idemproxy_store_data_loss_unacknowledged{namespace=~\".*\",job=~\".*\"})"
+  - record: panel_54_0
+    expr: "max by (limit) (idemproxy_store_usage_ratio{namespace=~\".*\",job=~\".*\"})"
   - record: panel_26_0
     expr: "sum by (le) (rate(idemproxy_record_size_bytes_bucket{namespace=~\".*\",job=~\".*\"}[5m]))"
   - record: panel_27_0
@@ -134,12 +134,12 @@ groups:
   - record: panel_36_3
     expr: "sum by (namespace, job) (idemproxy_config_last_reload_rejected{namespace=~\".*\",job=~\".*\"})"
   - record: panel_38_0
-    expr: "max by (namespace, job) (process_resident_memory_bytes{namespace=~\".*\",job=~\".*\"})"
+    expr: "max by (namespace, job) (process_resident_memory_bytes{namespace=~\".*\",job=~\".*\"} and on (namespace, job, instance) idemproxy_build_info{namespace=~\".*\",job=~\".*\"})"
   - record: panel_38_1
-    expr: "max by (namespace, job) (go_memstats_heap_inuse_bytes{namespace=~\".*\",job=~\".*\"})"
+    expr: "max by (namespace, job) (go_memstats_heap_inuse_bytes{namespace=~\".*\",job=~\".*\"} and on (namespace, job, instance) idemproxy_build_info{namespace=~\".*\",job=~\".*\"})"
   - record: panel_39_0
-    expr: "max by (namespace, job) (rate(process_cpu_seconds_total{namespace=~\".*\",job=~\".*\"}[5m]))"
+    expr: "max by (namespace, job) (rate(process_cpu_seconds_total{namespace=~\".*\",job=~\".*\"}[5m]) and on (namespace, job, instance) idemproxy_build_info{namespace=~\".*\",job=~\".*\"})"
   - record: panel_40_0
-    expr: "max by (namespace, job) (go_goroutines{namespace=~\".*\",job=~\".*\"})"
+    expr: "max by (namespace, job) (go_goroutines{namespace=~\".*\",job=~\".*\"} and on (namespace, job, instance) idemproxy_build_info{namespace=~\".*\",job=~\".*\"})"
   - record: panel_41_0
-    expr: "max by (namespace, job) (process_open_fds{namespace=~\".*\",job=~\".*\"})"
+    expr: "max by (namespace, job) (process_open_fds{namespace=~\".*\",job=~\".*\"} and on (namespace, job, instance) idemproxy_build_info{namespace=~\".*\",job=~\".*\"})"

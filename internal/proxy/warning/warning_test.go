@@ -115,3 +115,22 @@ func BenchmarkCheckRequest(b *testing.B) {
 		w.CheckRequest(r, "8e03978e-40d5-43e8-bc93-6894a57f9324", op, nil)
 	}
 }
+
+func TestMissingReference(t *testing.T) {
+	w, _ := newWatcher()
+	wantWarnings := func(situation string, status, want int) {
+		t.Helper()
+		for range unreferencedLimit {
+			w.CheckReference("", status)
+		}
+		if got := w.Current(); len(got) != want {
+			t.Errorf("%s: got %v, want %d warnings", situation, got, want)
+		}
+	}
+	wantWarnings("no reference is configured", 201, 0)
+	w.rule.Reference.JSON = "/reference"
+	wantWarnings("a stranger's errors", 404, 0)
+	wantWarnings("the reference never matches", 201, 1)
+	w.CheckReference("order-1", 201)
+	wantWarnings("another endpoint has the reference", 201, 0)
+}

@@ -94,6 +94,9 @@ func (u *upstream) serve(w http.ResponseWriter, r *http.Request) {
 	case kind == "gateway" && n == 1:
 		w.WriteHeader(http.StatusBadGateway)
 		return
+	case kind == "error":
+		w.WriteHeader(http.StatusInternalServerError)
+		return
 	case kind == "busy":
 		w.WriteHeader(http.StatusTooManyRequests)
 		return

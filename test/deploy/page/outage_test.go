@@ -55,6 +55,22 @@ func TestStoreOutage(t *testing.T) {
 	p.mustSend(t, 201, "/api/payments", "pay-2", "{}")
 }
 
+func TestReplayedErrorAndMissingReference(t *testing.T) {
+	t.Parallel()
+	p := start(t, setup{upstream: newUpstream(t).URL, routes: `[{name: payments, path: /pay, reference: {json: /ref}}]`})
+	b := open(t, p.control, "/", unauthorized)
+	b.signIn()
+	for i := range 20 {
+		p.mustSend(t, 201, "/pay", fmt.Sprint("pay-", i), "{}")
+	}
+	b.waitText("#warnings", "has had the route's reference")
+	b.waitText("#summary-unknown", "nothing to resolve")
+	p.mustSend(t, 500, "/pay", "error-1", "{}")
+	p.mustSend(t, 500, "/pay", "error-1", "{}")
+	b.waitText("#summary-unknown", "5xx")
+	b.screenshot("replayed-error")
+}
+
 func TestDataLoss(t *testing.T) {
 	t.Parallel()
 	u, redis := newUpstream(t), testenv.StartRedis(t)
