@@ -16,7 +16,7 @@ import (
 // The comments of each example offer at least once and a capacity, which work together with an
 // identity.
 func TestValuesOfferAtLeastOnce(t *testing.T) {
-	offered := regexp.MustCompile(`# +(identity_header: X-Account|on_unknown_outcome|release_statuses|capacity:)`)
+	offered := regexp.MustCompile(`# +(identity_header: X-Account|on_unknown_outcome|capacity:)`)
 	for name, extract := range map[string]string{
 		"deploy/helm/examples/shop/values.yaml": `(?ms)^idemproxy:\n(.+)`,
 		"deploy/helm/idemproxy/README.md":       `(?s)<<'EOF'\n(.*?\n)EOF`,
@@ -37,7 +37,7 @@ func TestValuesOfferAtLeastOnce(t *testing.T) {
 
 func TestPatchOffersAtLeastOnce(t *testing.T) {
 	patch := string(read(t, root+"/deploy/kubernetes/example/sidecar-patch.yaml"))
-	offered := regexp.MustCompile(`(?m)^#   (- .*(X-Account|OUTCOME|STATUSES|CAPACITY).*\n)`)
+	offered := regexp.MustCompile(`(?m)^#   (- .*(X-Account|OUTCOME|CAPACITY).*\n)`)
 	for _, m := range offered.FindAllStringSubmatch(patch, -1) {
 		patch = strings.Replace(patch, " env:\n", " env:\n            "+m[1], 1)
 	}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
 	"sigs.k8s.io/yaml"
@@ -54,6 +55,8 @@ type shape struct {
 	// balance does the same for step 7. If it is nil, the shape has its own load balancer.
 	balance func(*testing.T, *project)
 	deploy  []string // the arguments of redeploy.sh
+	// check, if set, tests what is special about the shape, after step 5.
+	check func(*testing.T, *project)
 }
 
 const shopService = `app: {image: "shop:1", environment: ENV`
@@ -106,16 +109,60 @@ var shapes = map[string]shape{
 		},
 		deploy: []string{"app"},
 	},
+	"migration": {
+		compose: `services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"], depends_on: {migrate: {condition: service_completed_successfully}}},
+			migrate: {image: "redis:7-alpine", command: [sh, /project/migrate.sh], volumes: [".:/project"]}}`,
+		files:   map[string]string{"migrate.sh": "echo 1 >/project/schema"},
+		adopt:   func(t *testing.T, p *project) { p.movePort(t, "app", "idemproxy") },
+		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
+		deploy:  []string{"app"},
+		check:   checkMigration,
+	},
 	"Traefik": {
-		compose: `{networks: {web: {name: web}}, services: {` + shopService + `, networks: [web], labels: {traefik.enable: "true",
-			traefik.http.routers.shop.rule: "PathPrefix(` + "`/`" + `)", traefik.http.services.shop.loadbalancer.server.port: "3000"}},
-			traefik: {image: "traefik:v3.7", ports: ["127.0.0.1:8080:80"], networks: [web], volumes: ["${SANDBOX}/docker.sock:/var/run/docker.sock"],
-			command: [--entrypoints.web.address=:80, --providers.docker.exposedbydefault=false]}}}`,
+		compose: traefikProject(`traefik.http.routers.shop.rule: "PathPrefix(`+"`/`"+`)"`, "shop"),
 		adopt: func(t *testing.T, p *project) {
 			p.merge(t, "services:\n  app: {labels: null}\n  idemproxy:\n    networks: [web, idemproxy]\n"+reference.block(t, "traefik.enable"))
 		},
 		deploy: []string{"app"},
 	},
+	"Traefik with two routers": {
+		compose: traefikProject(twoRouters, "backend"),
+		adopt: func(t *testing.T, p *project) {
+			p.merge(t, `services: {app: {labels: null}, idemproxy: {networks: [web, idemproxy], labels: `+traefikLabels(twoRouters, "backend")+`}}`)
+			added := find(t, reference.block(t, "traefik.enable"), `(?s) *traefik.docker.network.*`)
+			p.merge(t, "services:\n  idemproxy:\n    labels:\n"+strings.ReplaceAll(added, "shop", "backend"))
+		},
+		deploy: []string{"app"},
+	},
+}
+
+const twoRouters = "traefik.http.routers.site.rule: 'PathPrefix(`/`)', traefik.http.routers.api.rule: 'PathPrefix(`/payments`)'"
+
+func traefikLabels(routers, service string) string {
+	return `{traefik.enable: "true", ` + routers + `, traefik.http.services.` + service + `.loadbalancer.server.port: "3000"}`
+}
+
+func traefikProject(routers, service string) string {
+	return `{networks: {web: {name: web}}, services: {` + shopService + `, networks: [web], labels: ` + traefikLabels(routers, service) + `},
+		traefik: {image: "traefik:v3.7", ports: ["127.0.0.1:8080:80"], networks: [web], volumes: ["${SANDBOX}/docker.sock:/var/run/docker.sock"],
+		command: [--entrypoints.web.address=:80, --providers.docker.exposedbydefault=false]}}}`
+}
+
+// oneTraefik lets one project with Traefik run at a time, because Traefik sees the labels of all.
+var oneTraefik sync.Mutex
+
+// checkMigration deploys with a migration that fails, and then with one that succeeds.
+func checkMigration(t *testing.T, p *project) {
+	before := p.container(t, "app")
+	p.flawless(t, func() {
+		p.write(t, "migrate.sh", "echo the migration failed; exit 1")
+		p.wantRejected(t, p.follow(t, guide, "migrate"), "app", "the migration failed")
+		p.write(t, "migrate.sh", "echo 2 >/project/schema")
+		run(t, p.follow(t, guide, "migrate"))
+	})
+	if schema := read(t, filepath.Join(p.dir, "schema")); schema != "2\n" || p.container(t, "app") == before {
+		t.Errorf("got schema %q, want 2 and a new container", schema)
+	}
 }
 
 const nginxService = `nginx: {image: "nginx:1.28", ports: ["127.0.0.1:8080:80"], depends_on: [app], volumes: ["./nginx.conf:/etc/nginx/conf.d/default.conf:ro"]}`
@@ -214,8 +261,8 @@ func (p *project) follow(t *testing.T, d page, text string) *exec.Cmd {
 // isReplayed runs the check of step 4.
 func (p *project) isReplayed(t *testing.T) bool {
 	t.Helper()
-	out, _ := p.follow(t, guide, "test-1").Output()
-	return strings.Contains(strings.ToLower(string(out)), "x-idempotent-replay: true")
+	out, err := p.follow(t, guide, "test-1").Output()
+	return err == nil && strings.Contains(strings.ToLower(string(out)), "x-idempotent-replay: true")
 }
 
 func TestGuide(t *testing.T) {
@@ -223,6 +270,10 @@ func TestGuide(t *testing.T) {
 	for name, s := range shapes {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			if strings.HasPrefix(name, "Traefik") {
+				oneTraefik.Lock()
+				t.Cleanup(oneTraefik.Unlock)
+			}
 			p := newUserProject(t, s)
 			p.up(t)
 			if p.isReplayed(t) {
@@ -234,6 +285,9 @@ func TestGuide(t *testing.T) {
 			wantExit(t, p.follow(t, guide, "up -d --wait"), 0, ": ok (1 route)")
 			testenv.Eventually(t, "the guide's check passes", func() bool { return p.isReplayed(t) })
 			p.wantReplaced(t, s.deploy...)
+			if s.check != nil {
+				s.check(t, p)
+			}
 
 			paid := p.pay(t)
 			p.addSecondInstance(t, s)
@@ -269,6 +323,13 @@ func TestEditingRules(t *testing.T) {
 		p.awaitProxyLog(t, "configuration rejected")
 		wantExit(t, validate(), 2, "key settings changed")
 		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "key settings changed")
+		undo()
+
+		// Only the image's user can tell that the proxy may not read a file.
+		check(t, os.WriteFile(filepath.Join(p.dir, "idemproxy/token"), []byte(strings.Repeat("t", 32)), 0o600))
+		undo = p.edit(t, rules, `\A`, "control: {listen: ':9091', token_file: /etc/idemproxy/token}\n")
+		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "would not start as user 65532")
+		wantExit(t, p.shell("docker compose exec -T --user 1000 idemproxy /idemproxy validate --strict --check-store"), 0, "as user 1000")
 		undo()
 	})
 	p.wantKeys(t, "idemproxy", "orders")

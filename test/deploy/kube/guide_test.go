@@ -104,6 +104,11 @@ func TestHelmGuide(t *testing.T) {
 		if out := n.shell(dir, check.Replace(guideBlock(n.t, "test-1"))); !strings.Contains(out, "X-Idempotent-Replay: true") {
 			n.t.Errorf("got no replay:\n%s", out)
 		}
+		n.shell(dir, guideBlock(n.t, `grep '"reference"'`))
+		firstPort := "kubectl get deployment/shop --output 'jsonpath={.spec.template.spec.containers[0].ports[0].containerPort}'"
+		if got := n.shell(dir, firstPort); got != "18080" {
+			n.t.Errorf("the chart's port-forward takes port %s, want the proxy's", got)
+		}
 	})
 	n.step("upgrade, with the status page and a real warning", func(n *namespace) {
 		n.shell(dir, guideBlock(n.t, "create secret generic idemproxy-control"))

@@ -48,8 +48,8 @@ spec:
             {{- toYaml . | nindent 12 }}
           {{- end }}
           ports: # the Service targets the name http, so a pod with the sidecar gives that name to the proxy's port
-            - {name: app, containerPort: 8080}
             - {name: http, containerPort: {{ include "idemproxy.sidecar.port" $proxy }}}
+            - {name: app, containerPort: 8080}
           readinessProbe: # through the proxy, so that a wrong port stalls the rollout; other probes must use 8080
             httpGet: {path: /payments, port: http}
             periodSeconds: 2
