@@ -66,7 +66,7 @@ func normalizeTarget(target string) string {
 	if decoded, err := url.QueryUnescape(query); err == nil {
 		query = decoded
 	}
-	return normalized.String()[1:] + "?" + query
+	return normalized.String()[1:] + "?" + query // no slash precedes the first segment
 }
 
 func hopID(root driver.ID, target string) driver.ID {

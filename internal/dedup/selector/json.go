@@ -17,7 +17,7 @@ const maxJSONDepth = 200
 // digits. It returns false if text is invalid, nested too deeply, or ambiguous because of duplicate
 // names or invalid UTF-8.
 func CanonicalJSON(text []byte, ignore []string) ([]byte, bool) {
-	if tooDeep(text) {
+	if TooDeep(text) {
 		return nil, false
 	}
 	value := jsontext.Value(bytes.Clone(TrimBOM(text))) // Canonicalize works in place
@@ -30,7 +30,9 @@ func CanonicalJSON(text []byte, ignore []string) ([]byte, bool) {
 // TrimBOM removes a byte order mark, which parsers may ignore (RFC 8259, section 8.1).
 func TrimBOM(text []byte) []byte { return bytes.TrimPrefix(text, []byte("\ufeff")) }
 
-func tooDeep(text []byte) bool {
+// TooDeep reports whether JSON is nested more deeply than any real document. Decoders recurse, so
+// each byte of such a text can take 250 bytes of stack.
+func TooDeep(text []byte) bool {
 	depth, quoted := 0, false
 	for i := 0; i < len(text) && depth <= maxJSONDepth; i++ {
 		c := text[i]

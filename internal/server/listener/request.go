@@ -55,7 +55,7 @@ type Request struct {
 	request *http.Request
 	conn    *clientConn // nil if the request did not come from a Server
 	header  int64       // cost of the header
-	cookies int64       // cost of an excessive number of cookies; see admitCookies
+	cookies int64       // cost of an excessive number of cookies; see reserveCookies
 	body    trackedBody
 
 	mu     sync.Mutex
@@ -95,31 +95,37 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 	if q.header > ordinaryHeaderCost {
 		share = limits.ShareCostly
 	}
+	cookiesFit := q.reserveCookies()
 	if q.conn != nil && q.conn.endSpare != nil {
 		w.Header().Set("Connection", "close")
 		q.reject()
-	} else if connHeaders > l.ClientMemory()/4 || !q.admitCookies() || !q.Grow(cost, share) {
+	} else if connHeaders > l.ClientMemory()/4 || !cookiesFit || !q.Grow(cost, share) {
 		q.reject()
 	}
 }
 
-// ordinaryCookies is more than any browser sends. Chrome and Firefox keep 180 for each domain.
-const ordinaryCookies = 500
+// OrdinaryCookies is more than any browser sends. Chrome and Firefox keep 180 for each domain.
+const OrdinaryCookies = 500
 
-// admitCookies reports whether there is memory for the request's cookies. A sign-out may answer
+// reserveCookies reports whether there is memory for the request's cookies. A sign-out may answer
 // each one with a Set-Cookie line, so thousands of them take megabytes until the response is sent.
 // They have a limit of their own, or a few such requests could use up the client memory.
-func (q *Request) admitCookies() bool {
+func (q *Request) reserveCookies() bool {
 	n := 0
 	for _, line := range q.request.Header["Cookie"] {
 		n += strings.Count(line, ";") + 1
 	}
-	if n <= ordinaryCookies {
+	if n <= OrdinaryCookies {
 		return true
 	}
-	q.cookies = int64(n) * cookieCost
-	others := q.server.cookies.Add(q.cookies) - q.cookies
-	return others < q.server.options.Limits.ClientMemory()/4
+	cost := int64(n) * cookieCost
+	others := q.server.cookies.Add(cost) - cost
+	if others >= q.server.options.Limits.ClientMemory()/4 {
+		q.server.cookies.Add(-cost)
+		return false
+	}
+	q.cookies = cost
+	return true
 }
 
 // reject prepares the request for its rejection. Rejections do not count toward the client memory,

@@ -61,6 +61,8 @@ func TestCostlyParsing(t *testing.T) {
 	}
 	secret := filepath.Join(t.TempDir(), "secret")
 	harness.WriteFile(t, secret, strings.Repeat("s", 32))
+	nestedToken := []string{"Authorization: Bearer e30." + base64.RawURLEncoding.EncodeToString([]byte(`{"a":`+strings.Repeat("[", 2950))) + ".AAAA"}
+	verified := fmt.Sprintf("identity: {jwt: {claim: sub, secret_file: %q}}", secret)
 	authorized, query := []string{"Authorization: any"}, "/x/?"+strings.Repeat("&", 60_000)
 	for _, c := range []struct {
 		name, what, route string
@@ -109,9 +111,16 @@ func TestCostlyParsing(t *testing.T) {
 			harness.Request{Target: "/x/", Key: "k", Header: token(6000), Body: "{}"},
 		},
 		{
-			"token", "a forged JWT with 1,700 objects",
-			fmt.Sprintf("identity: {jwt: {claim: sub, secret_file: %q}}", secret), 600, 401,
+			"token", "a forged JWT with 1,700 objects", verified, 600, 401,
 			harness.Request{Target: "/x/", Key: "k", Header: token(1700)},
+		},
+		{
+			"nested token", "a forged JWT with 2,950 levels of nesting", verified, 900, 401,
+			harness.Request{Target: "/x/", Key: "k", Header: nestedToken},
+		},
+		{
+			"nested body", "a JSON body with 4,000 levels of nesting", apiKey, 900, 201,
+			harness.Request{Target: "/x/", Key: "k", Header: authorized, Body: strings.Repeat("[", 4000)},
 		},
 		{
 			"multipart", "a form with 15,000 part headers", "fingerprint: {body: json}", 300, 201,
@@ -145,13 +154,16 @@ func TestCostlyParsing(t *testing.T) {
 
 func TestReplaysOfLargeHeader(t *testing.T) {
 	scenario{
-		Description: "800 simultaneous requests without cookies get the replay of 10,000 `Set-Cookie` lines",
+		Description: "400 clients request the replay of 20,000 `Set-Cookie` lines and read nothing",
 		Config:      harness.Config{Routes: "  - {name: x, path: /x/}"}, Upstream: signOutOrRedirect, MayReject: true,
 	}.run(t, func(p *harness.Proxy) {
-		req := harness.Request{Target: "/x/signout", Key: "k", Header: []string{"Cookie: " + numbered("#=1;", 10_000)}}
+		req := harness.Request{Target: "/x/signout", Key: "k", Header: []string{"Cookie: " + strings.Repeat("a;", 20_000)}}
 		sendTogether(t, p, 1, req, http.StatusCreated)
 		req.Header = nil
-		sendTogether(t, p, 800, req, http.StatusCreated)
+		for range 400 {
+			dialAttacker(t, p, string(req.Bytes()))
+		}
+		awaitPlateau(t, p)
 	})
 }
 
