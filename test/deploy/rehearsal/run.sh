@@ -81,15 +81,15 @@ start_registry() {
 	done
 }
 
-# check_binary FILE requires that a binary reports the version, and executes a payment only once.
+# check_binary [EMULATOR] FILE requires that a binary reports the version, and executes a payment only once.
 check_binary() {
 	local demo first
-	expect "idemproxy $version (" "$1" version
-	"$1" demo >demo.log 2>&1 &
+	expect "idemproxy $version (" "$@" version
+	"$@" demo >demo.log 2>&1 &
 	demo=$!
 	pay() { curl -fsS --retry 30 --retry-delay 1 --retry-connrefused http://127.0.0.1:8080/payments -H 'Idempotency-Key: 1' -d '{"amount": 1}' 2>/dev/null; }
-	first=$(pay) || fail "$1 demo did not accept a payment: $(tail demo.log)"
-	[[ $first == *'"charge_no":1,'* && $(pay) == "$first" ]] || fail "$1 did not replay the payment $first"
+	first=$(pay) || fail "$* demo did not accept a payment: $(tail demo.log)"
+	[[ $first == *'"charge_no":1,'* && $(pay) == "$first" ]] || fail "$* did not replay the payment $first"
 	kill $demo
 	wait $demo
 }
@@ -141,6 +141,7 @@ diff <(cut -c 67- "$files/SHA256SUMS" | sort) <(printf '%s\n' "idemproxy-$versio
 for sbom in "$files"/*.cdx.json; do expect pkg:golang/github.com/redis/go-redis/v9@ cat "$sbom"; done
 for archive in "$files"/*.tar.gz; do tar -xzf "$archive"; done
 check_binary "./idemproxy_${version}_linux_$arch/idemproxy"
+[ "$arch" = arm64 ] || check_binary qemu-aarch64 "./idemproxy_${version}_linux_arm64/idemproxy"
 
 echo 'rehearsal: checking the image and the chart'
 docker image rm "$repository:$version"-{amd64,arm64} >/dev/null
