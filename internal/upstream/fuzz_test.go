@@ -53,7 +53,7 @@ func FuzzResponse(f *testing.F) {
 				if _, body, err := roundTrip(u.Guarded, request(t, u, "POST", target, "x")); err != nil || body != target {
 					t.Fatalf("got the body %q and error %v for %s", body, err, target)
 				}
-				time.Sleep(2 * trialPeriod)
+				time.Sleep(2 * probationPeriod)
 			}
 		})
 	})

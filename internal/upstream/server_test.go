@@ -122,9 +122,9 @@ func connect(t *testing.T, url string, change ...func(*Config)) *Upstream {
 	}
 	t.Cleanup(u.Close)
 	if h := pool(u); h != nil {
-		// reuse connections immediately; TestServerClosesEveryConnection covers the trials in
+		// reuse connections immediately; TestServerClosesEveryConnection covers the probations in
 		// http1.put
-		h.passedTrials = requiredTrials
+		h.passedProbations = requiredProbations
 	}
 	return u
 }

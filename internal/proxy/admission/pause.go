@@ -38,6 +38,9 @@ func (w *Waits) awaitResume(limit <-chan time.Time) *rejection.Rejection {
 	}
 	switch {
 	case client.Err() != nil:
+		// This rejection only stops the request, and is never sent. A client can leave just after
+		// any wait, so the proxy has to check the request's context anyway, and a separate result
+		// would add a second path; see exchange.rejectAfterWait in package proxy.
 		return Overloaded()
 	case serving.Err() != nil && paused.Err() == nil:
 		return shuttingDown()

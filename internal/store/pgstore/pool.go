@@ -24,7 +24,7 @@ const (
 
 	// A connection that has been unused for idleTime is closed by the pool's next check. Each check
 	// changes which connection is used first, so with a period below idleTime, spare connections
-	// would take turns and stay open.
+	// would be used in rotation and stay open.
 	idleTime        = 10 * time.Second
 	idleCheckPeriod = 15 * time.Second
 )

@@ -124,7 +124,7 @@ func (s *Store) checkMaster(ctx context.Context, client *redis.Client) (warnings
 		}
 		return nil, nil
 	}
-	defer func() { s.stateOf(client).verdict.Store(&verdict{opened, err}) }()
+	defer func() { s.stateOf(client).lastCheck.Store(&checkResult{opened, err}) }()
 	info := parseInfo(text)
 	if strings.HasPrefix(info["role"], "active") { // KeyDB's active replication has several masters
 		return nil, fmt.Errorf("%w: "+msgMultiMaster, driver.ErrUnsafe, info["role"])

@@ -13,8 +13,8 @@ import (
 
 // A masterState is what this instance knows about one master's configuration and replicas.
 type masterState struct {
-	verdict  atomic.Pointer[verdict]
-	checking chan struct{} // semaphore that lets concurrent claims share one check
+	lastCheck atomic.Pointer[checkResult]
+	checking  chan struct{} // semaphore that lets concurrent claims share one check
 
 	// waits limits WAIT to half of the connections, so that replays and renewals still get one
 	// while the replicas are unreachable.
@@ -22,11 +22,11 @@ type masterState struct {
 	replicated atomic.Bool // the latest WAIT succeeded
 }
 
-// A verdict is the result of checking one master's configuration.
+// A checkResult is the result of checking one master's configuration.
 //
-// A new connection may reach a restarted or different server. A verdict is therefore valid only for
+// A new connection may reach a restarted or different server. A result is therefore valid only for
 // the connections that were opened before the check began.
-type verdict struct {
+type checkResult struct {
 	connections int64 // value of Store.connections when the check began
 	err         error // nil if the master is safe
 }
@@ -36,7 +36,7 @@ func (s *Store) stateOf(master *redis.Client) *masterState {
 	m, ok := s.states.Load(opts.Addr)
 	if !ok {
 		unchecked := &masterState{checking: make(chan struct{}, 1), waits: make(chan struct{}, (opts.PoolSize+1)/2)}
-		unchecked.verdict.Store(&verdict{connections: -1})
+		unchecked.lastCheck.Store(&checkResult{connections: -1})
 		m, _ = s.states.LoadOrStore(opts.Addr, unchecked)
 	}
 	return m.(*masterState)
@@ -61,7 +61,7 @@ func (s *Store) knownUnsafe(ctx context.Context, id driver.ID) error {
 	if err != nil {
 		return err
 	}
-	return s.stateOf(master).verdict.Load().err
+	return s.stateOf(master).lastCheck.Load().err
 }
 
 // verifyMaster enforces require_noeviction for a claim that was just written. It must run after the
@@ -76,7 +76,7 @@ func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 		return err
 	}
 	m, opened := s.stateOf(master), s.connections.Load()
-	if v := m.verdict.Load(); v.connections >= opened {
+	if v := m.lastCheck.Load(); v.connections >= opened {
 		return v.err
 	}
 	select {
@@ -84,7 +84,7 @@ func (s *Store) verifyMaster(ctx context.Context, id driver.ID) error {
 	case <-ctx.Done():
 		return fmt.Errorf("wait for the maxmemory-policy check: %w", ctx.Err())
 	}
-	if v := m.verdict.Load(); v.connections >= opened {
+	if v := m.lastCheck.Load(); v.connections >= opened {
 		<-m.checking
 		return v.err
 	}

@@ -12,8 +12,9 @@ import (
 // expire.
 const maxTurnWait = time.Second
 
-// A pollStore is the store as the periodic tasks use it. Their calls to Get and Swap take turns,
-// because the tasks wake together, and each would otherwise keep a connection of its own open.
+// A pollStore is the store as the periodic tasks use it. Their calls to Get and Swap run one at a
+// time, because the tasks wake together, and each would otherwise keep a connection of its own
+// open.
 type pollStore struct {
 	driver.Store
 	turn   chan struct{} // semaphore with one slot
