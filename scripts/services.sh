@@ -91,7 +91,7 @@ requirements() {
 		END
 		;;
 	release)
-		printf '%s\n' 'docker-registry docker-registry' 'htpasswd apache2-utils' 'rpm rpm' 'shasum perl'
+		printf '%s\n' 'docker-registry docker-registry' 'htpasswd apache2-utils' 'qemu-aarch64 qemu-user' 'rpm rpm' 'shasum perl'
 		;;
 	kube)
 		cat <<-END
