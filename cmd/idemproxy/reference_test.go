@@ -46,6 +46,7 @@ func TestReference(t *testing.T) {
 	for _, cmd := range commands {
 		writeCommand(&b, cmd, shared)
 	}
+	writeJSONReference(t, &b)
 	want := b.String()
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		if err := os.WriteFile(file, []byte(want), 0o644); err != nil {

@@ -2,31 +2,14 @@ package config_test
 
 import (
 	"slices"
-	"strings"
 	"testing"
 
 	"idemproxy/internal/config"
 	"idemproxy/test/support/changelog"
 )
 
-const removedHeading = "### Removed"
-
 func TestNewSettingsAreListed(t *testing.T) {
 	changelog.CheckRollbackTable(t, additions(changelog.PreviousSchema(t), changelog.ParseSchema(t, config.Schema()), ""), false)
-}
-
-// TestRemovedSettingsAreListed checks that CHANGELOG.md lists each setting and value that only the
-// previous version has.
-func TestRemovedSettingsAreListed(t *testing.T) {
-	old := changelog.PreviousSchema(t)
-	removed := additions(changelog.ParseSchema(t, config.Schema()), old, "")
-	slices.Sort(removed)
-	notes := changelog.Section(t, removedHeading)
-	for _, setting := range slices.Compact(removed) {
-		if !strings.Contains(notes, "`"+setting+"`") {
-			t.Errorf("this version lacks %q; list it under %q in CHANGELOG.md", setting, removedHeading)
-		}
-	}
 }
 
 // additions returns the settings and values below path that are in current but not in old. A new

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -85,7 +86,8 @@ const pageHead = "# Metrics\n\n" +
 	"<!-- Generated from the registered metrics: make generate -->\n\n" +
 	"The proxy serves Prometheus metrics at `/metrics` on the admin listener (`admin.listen`, `:9090` by default).\n\n" +
 	"The `route` label is the name of the matching route, and is empty for requests that match no route. Clients cannot influence label values.\n" +
-	"Counters start at zero, but a route's histograms appear only when they are first used.\n\n" +
+	"Counters start at zero, but a route's histograms appear only when they are first used.\n" +
+	"A minor version may change the metrics that are marked [provisional](compatibility.md).\n\n" +
 	"To monitor the proxy, start with the included [alerting rules](../../deploy/prometheus/rules.yaml) and [Grafana dashboard](../../deploy/grafana/idemproxy.json).\n" +
 	"[Troubleshooting](../operations/troubleshooting.md) explains how to respond to the alerts.\n"
 
@@ -173,14 +175,35 @@ func TestMetricsReference(t *testing.T) {
 			continue
 		}
 		delete(ours, e[0])
-		fmt.Fprintf(&b, "| `idemproxy_%s` | %s | %s | %s |\n",
-			e[0], strings.ToLower(family.GetType().String()), labels(family), strings.TrimSpace(family.GetHelp()+" "+e[1]))
+		mark := ""
+		if !isStable(t, "idemproxy_"+e[0]) {
+			mark = " (provisional)"
+		}
+		fmt.Fprintf(&b, "| `idemproxy_%s`%s | %s | %s | %s |\n",
+			e[0], mark, strings.ToLower(family.GetType().String()), labels(family), strings.TrimSpace(family.GetHelp()+" "+e[1]))
 	}
 	b.WriteString(pageFoot)
 	for name := range ours {
 		t.Errorf("%s is registered but undocumented; add it to entries", name)
 	}
 	golden(t, "../../docs/reference/metrics.md", b.String())
+}
+
+// isStable reports whether api/v1.txt lists the metric without the mark "provisional".
+func isStable(t *testing.T, name string) bool {
+	t.Helper()
+	return strings.Contains(read(t, "../../api/v1.txt"), "\nmetric "+name+" ")
+}
+
+func TestAlertsUseStableMetrics(t *testing.T) {
+	for _, a := range alerts(t) {
+		for _, m := range regexp.MustCompile(`\b(idemproxy_\w+?)(_bucket|_count)?\b`).FindAllStringSubmatch(a.Expr, -1) {
+			ofProvisionalFeature := m[1] == "idemproxy_lookup_checks_total"
+			if !isStable(t, m[1]) && !ofProvisionalFeature {
+				t.Errorf("%s uses %s; append its lines to api/v1.txt without the mark \"provisional\"", a.Alert, m[1])
+			}
+		}
+	}
 }
 
 // golden compares the contents of file with want. `make generate` sets UPDATE_GOLDEN to rewrite the

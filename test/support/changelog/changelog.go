@@ -45,8 +45,8 @@ func CheckRollbackTable(t *testing.T, want []string, combinations bool) {
 	}
 }
 
-// Section returns the text under a heading of CHANGELOG.md, for all versions after the old one.
-func Section(t *testing.T, heading string) string {
+// section returns the text under a heading of CHANGELOG.md, for all versions after the old one.
+func section(t *testing.T, heading string) string {
 	t.Helper()
 	root, err := testenv.Repository()
 	if err != nil {
@@ -71,7 +71,7 @@ func Section(t *testing.T, heading string) string {
 // listedSettings returns the comma-separated items in the first column of the rollback table.
 func listedSettings(t *testing.T) map[string]bool {
 	t.Helper()
-	table := Section(t, rollbackHeading)
+	table := section(t, rollbackHeading)
 	listed := map[string]bool{}
 	for _, row := range regexp.MustCompile("(?m)^\\| (`.*?) \\|").FindAllStringSubmatch(table, -1) {
 		for item := range strings.SplitSeq(strings.ReplaceAll(row[1], "`", ""), ", ") {
@@ -84,6 +84,7 @@ func listedSettings(t *testing.T) map[string]bool {
 // A Schema is the part of a JSON Schema that names settings and their values.
 type Schema struct {
 	Type       string
+	Default    any
 	Enum       []any
 	AnyOf      []*Schema
 	Items      *Schema
