@@ -111,6 +111,10 @@ func (r *Record) decodeFields(b []byte, into *Fields) bool {
 			}
 		}
 		if earlier := fields[f.name]; earlier != nil {
+			if len(earlier) == cap(earlier) {
+				// append grows a long list in small steps, whose garbage no limit counts
+				earlier = slices.Grow(earlier, len(earlier))
+			}
 			fields[f.name] = append(earlier, f.value)
 		} else {
 			firsts = append(firsts, f.value)
