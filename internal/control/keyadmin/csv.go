@@ -180,7 +180,7 @@ func parseRow(cells map[string]string) (row Row, err error) {
 	case cell("state") != string(dedup.KeyUnknown):
 		// A request that was still running at the time of the export may have taken effect after
 		// the operator checked the upstream.
-		return row, errors.New("state: only keys that were exported as unknown can be resolved; clear the row's outcome")
+		return row, errors.New("state: only keys that were exported as unknown can be resolved; clear the row's outcome, and use `keys purge --hash` for a recorded error that took no effect")
 	}
 	// A zero time would match any version of the key.
 	row.Key.Since, err = time.Parse(time.RFC3339, cell("since"))
