@@ -28,6 +28,7 @@ type fleet struct {
 	window time.Duration // how long the instances settle or are observed
 
 	redis    redisResults
+	outages  []outage
 	postgres postgresResults
 }
 
@@ -46,7 +47,7 @@ func (b *bench) runFleet(ctx context.Context) error {
 			return err
 		}
 	}
-	for _, measure := range []func(context.Context) error{b.fleet.measureIndex, b.fleet.measureRedis, b.fleet.measurePostgres} {
+	for _, measure := range []func(context.Context) error{b.fleet.measureIndex, b.fleet.measureRedis, b.fleet.measureOutages, b.fleet.measurePostgres} {
 		running := len(b.processes)
 		if err := measure(ctx); err != nil {
 			return fmt.Errorf("fleet: %w", err)

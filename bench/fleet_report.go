@@ -31,6 +31,11 @@ func (f *fleet) resultTable() string {
 	t.add("", "Resident memory per idle instance", fmt.Sprintf("%.0f MiB", r.memory))
 	t.add("", fmt.Sprintf("Time from a crash to `idemproxy_unresolved_keys`, including the lease of %.0f s", f.lease.Seconds()), fmt.Sprintf("%.0f s", r.detection.Seconds()))
 	t.add("", "Critical alerts, pending or firing, when Redis stops responding", formatCount(float64(r.alerts)))
+	label := fmt.Sprintf("One instance, in the first %.0f s after a crash of Redis", f.outageWindow().Seconds())
+	for _, o := range f.outages {
+		t.add(label, o.title(), fmt.Sprintf("%.1f dials/s, %.1f commands/s, %.0f connections", o.dials, o.commands, o.connections))
+		label = ""
+	}
 	t.add(fmt.Sprintf("%d idle instances on PostgreSQL", f.onPostgres), fmt.Sprintf("Connections, of the %.0f that a default server allows", p.limit), formatCount(p.idle))
 	t.add(fmt.Sprintf("%d instances on PostgreSQL with %d requests/s each", f.loaded, sidecarRate), "Connections before a stall of 1 s", formatCount(p.before))
 	t.add("", "Connections at the peak", formatCount(p.peak))
@@ -59,6 +64,10 @@ func (f *fleet) estimateTable() string {
 	t.add("Durable writes of the idle instances", formatCount(instances*r.idle.writes)+"/s")
 	t.add("Redis CPU for the idle instances", fmt.Sprintf("%.2f cores", instances*r.idle.cpu))
 	t.add("Redis connections of the idle instances", formatCount(instances*r.connections))
+	for _, o := range f.outages {
+		t.add(o.title(), fmt.Sprintf("%s dials/s, %s commands/s, %s connections",
+			formatCount(instances*o.dials), formatCount(instances*o.commands), formatCount(instances*o.connections)))
+	}
 	t.add("PostgreSQL connections of the idle instances", formatCount(instances*f.postgres.idle/float64(f.onPostgres)))
 	t.add("PostgreSQL connections after a stall, if all instances are busy", "at least "+formatCount(instances*f.postgres.peak/float64(f.loaded)))
 	t.add(fmt.Sprintf("Redis CPU to list %d unknown outcomes with the index", crashedKeys), formatDuration(r.indexedList.cpu))

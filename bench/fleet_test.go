@@ -18,7 +18,7 @@ func TestFleet(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := b.fleet
-	f.onRedis, f.onPostgres, f.loaded, f.lease, f.window = 3, 3, 2, 5*time.Second, time.Second
+	f.onRedis, f.onPostgres, f.loaded, f.lease, f.window = 3, 3, 2, 5*time.Second, 3*time.Second
 	t.Cleanup(b.stop)
 	if err := b.run(t.Context()); err != nil {
 		t.Fatal(err)
@@ -30,6 +30,8 @@ func TestFleet(t *testing.T) {
 		{"commands to list with the index", f.redis.indexedList.commands, crashedKeys, 1000},
 		{"commands to list without the index", f.redis.plainList.commands, 5000, math.Inf(1)},
 		{"AOF bytes per request for the index", f.redis.indexedWrite.aof - f.redis.plainWrite.aof, 100, 400},
+		{"dials per second while Redis is down", f.outages[1].dials, 0.1, math.Inf(1)},
+		{"commands per second while Redis is loading", f.outages[3].commands, 0.1, math.Inf(1)},
 		{"critical alerts", float64(f.redis.alerts), 1, 1},
 		{"PostgreSQL connections at the peak", f.postgres.peak, 2, 20},
 	} {
