@@ -14,6 +14,10 @@ trap 'echo "rehearsal: line $LINENO failed: $BASH_COMMAND" >&2' ERR
 # The address has capital letters, which images and module proxies don't allow, and a name other than the program's.
 address=Example-Org/retry-proxy version=1.99.0-rc.1 arch=$(go env GOARCH)
 module=github.com/$address registry=ghcr.io repository=ghcr.io/example-org/retry-proxy
+# Until the project has an address, rehearse the release guide's first step: a candidate of the current version.
+if grep -qx 'module idemproxy' go.mod && ! grep -qx '## Unreleased' CHANGELOG.md; then
+	version=$(scripts/version.sh | sed 's/[-+].*//')-rc.1
+fi
 
 fail() { echo "rehearsal: $*" >&2; exit 1; }
 
@@ -38,7 +42,7 @@ prepare_source() {
 	ln -s "$PWD/.cache/conda" "$SOURCE/.cache/"
 	cd "$SOURCE"
 	export GIT_CONFIG_GLOBAL=/dev/null
-	grep -qx '## Unreleased' CHANGELOG.md || sed -i '0,/^## [0-9]/s//## Unreleased\n\n&/' CHANGELOG.md
+	grep -qx -e '## Unreleased' -e "## ${version%-*} .*" CHANGELOG.md || sed -i '0,/^## [0-9]/s//## Unreleased\n\n&/' CHANGELOG.md
 	git init --quiet
 	commit copy
 	expect "git tag v$version" scripts/prepare-release.sh $address $version

@@ -18,9 +18,9 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// CHANGELOG.md promises that each version can read the data of the previous minor version. If a
-// version couldn't, a retry after an upgrade would be executed again. The testdata/released
-// directory holds a gzipped snapshot of each store as written by that version.
+// Every 1.x reads the keys that an earlier 1.x wrote; see docs/reference/compatibility.md. If it
+// couldn't, a retry after an upgrade would be executed again. The testdata/released directory holds
+// a gzipped snapshot of each store as written by each supported version.
 
 var newVersion = flag.String("release", "", "save store snapshots for this version in testdata/released")
 

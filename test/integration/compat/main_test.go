@@ -1,7 +1,7 @@
-// Package compat tests that this version and 0.8.0 can share a store, that each reads all of the
+// Package compat tests that this version and 0.9.0 can share a store, that each reads all of the
 // other's keys, and that CHANGELOG.md lists the combinations of settings in which they differ.
 //
-// Run the tests with `make test SUITE=compat`, which builds 0.8.0 from the git history and passes
+// Run the tests with `make test SUITE=compat`, which builds 0.9.0 from the git history and passes
 // its path in TEST_OLD_PROGRAM.
 package compat
 

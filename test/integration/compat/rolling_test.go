@@ -20,7 +20,7 @@ const (
 	operationsPerStage = 100
 )
 
-// TestUpgradeAndRollbackUnderLoad replaces two 0.8.0 instances with this version one at a time,
+// TestUpgradeAndRollbackUnderLoad replaces two 0.9.0 instances with this version one at a time,
 // and then rolls them back. Meanwhile, clients send every operation to both instances, and retry
 // operations from earlier stages. Afterward, both versions must have every result.
 func TestUpgradeAndRollbackUnderLoad(t *testing.T) {

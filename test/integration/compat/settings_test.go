@@ -66,7 +66,7 @@ func choices(s *changelog.Schema, path string) (all []choice) {
 	return all
 }
 
-// newCombinations returns the pairs of 0.8.0's route settings that only this version accepts. The
+// newCombinations returns the pairs of 0.9.0's route settings that only this version accepts. The
 // schema doesn't describe combinations, so both binaries validate a route for every pair.
 func newCombinations(t *testing.T, route *changelog.Schema) (added []string) {
 	t.Helper()

@@ -19,7 +19,7 @@ import (
 )
 
 // PreviousVersion is the last minor release.
-const PreviousVersion = "0.8.0"
+const PreviousVersion = "0.9.0"
 
 const rollbackHeading = "### Rolling back to " + PreviousVersion
 

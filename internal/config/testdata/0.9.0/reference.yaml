@@ -22,7 +22,7 @@ server:
   # Peers whose X-Forwarded-* and Forwarded headers are trusted: CIDRs, addresses, loopback, private
   trusted_proxies: [loopback, private]
   # append adds a trusted peer's address to its X-Forwarded-For, unless the peer is localhost. preserve doesn't,
-  # and is safe only if every trusted peer is a gateway that appends its client's address.
+  # and requires a trusted_proxies that lists only gateways which append their client's address.
   forwarded_for: append
 
 admin:
