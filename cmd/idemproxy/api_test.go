@@ -16,7 +16,9 @@ import (
 
 	"github.com/goccy/go-yaml"
 
+	"idemproxy/internal/budget"
 	"idemproxy/internal/config"
+	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/proxy/problem"
@@ -29,6 +31,8 @@ const apiFile = "api/v1.txt"
 func TestAPI(t *testing.T) {
 	listed, current := listedFeatures(t), features{}
 	current.addSettings(changelog.ParseSchema(t, config.Schema()), "")
+	current.add("computed-default unknown_ttl = %v", new(policy.DefaultRule()).EffectiveUnknownTTL())
+	current.add("computed-default max_buffered_bytes with GOMEMLIMIT=384MiB = %d, at most %d", budget.Limit(384<<20).Default(), budget.Limit(1<<40).Default())
 	current.addCommands()
 	current.addErrors(t)
 	current.addMetrics(t)
@@ -58,7 +62,7 @@ func (f features) without(other features) string {
 }
 
 func listedFeatures(t *testing.T) features {
-	listed, digest := features{}, sha256.New()
+	listed, stable, digest := features{}, features{}, sha256.New()
 	for line := range strings.Lines(readSources(t, apiFile)) {
 		feature, reason, _ := strings.Cut(strings.TrimSpace(line), " # ")
 		switch mark, rest, _ := strings.Cut(feature, " "); mark {
@@ -68,14 +72,15 @@ func listedFeatures(t *testing.T) features {
 				t.Errorf("%s was edited above %q; undo that with git, and only append lines", apiFile, feature)
 			}
 		case "except":
-			if !listed[rest] || reason == "" {
-				t.Errorf("%s: %q must name a listed feature, followed by \" # REASON\"", apiFile, feature)
+			breaksPromise := stable[rest] && !strings.HasPrefix(reason, "security:")
+			if !listed[rest] || reason == "" || breaksPromise {
+				t.Errorf("%s: %q must name a listed feature and a reason, which for a stable feature begins with \"security:\"", apiFile, feature)
 			}
 			delete(listed, rest)
 		case "provisional":
 			listed[rest] = true
 		default:
-			listed[feature] = true
+			listed[feature], stable[feature] = true, true
 		}
 		digest.Write([]byte(line))
 	}
@@ -121,6 +126,9 @@ func (f features) addCommands() {
 		}
 	}
 	f.add("exit-codes success = %d, failure = %d, usage = %d", exitOK, exitFailure, exitUsage)
+	for _, state := range dedup.KeyStates() {
+		f.add("key-state %s", state)
+	}
 	for _, object := range jsonObjects {
 		for _, field := range object.fields() {
 			f.add("json %s.%s %s", object.name, field.name, field.kind)

@@ -16,7 +16,7 @@ import (
 type jsonObject struct {
 	name, introduction string
 	value              any
-	descriptions       map[string]string // by field; "-" for one that the commands never print
+	descriptions       map[string]string // by field; "-" for one that only the control API fills in
 }
 
 var jsonObjects = []jsonObject{
@@ -44,7 +44,7 @@ var jsonObjects = []jsonObject{
 	}},
 	{"Resolution", "`keys resolve` prints this object for a single key.", keyadmin.ResolveResult{}, map[string]string{
 		"resolved": "The number of resolved keys.",
-		"kept":     "Always empty, because the command fails if it can't resolve the key.",
+		"kept":     "-",
 	}},
 	{"Row", "`keys resolve --from-file` prints one line for each row.", keys.RowResult{}, map[string]string{
 		"line":            "The row's line in the file.",
@@ -85,7 +85,7 @@ var jsonObjects = []jsonObject{
 
 type jsonField struct{ name, kind string }
 
-// fields returns the fields that the program prints, with their JSON types.
+// fields returns the fields that the commands fill in, with their JSON types.
 func (o jsonObject) fields() (fields []jsonField) {
 	kinds := map[reflect.Kind]string{
 		reflect.String: "string", reflect.Bool: "boolean", reflect.Int: "number", reflect.Float64: "number", reflect.Slice: "array",

@@ -113,7 +113,7 @@ func policyMutants() []mutant {
 		},
 		{
 			name: "claims a free key in its own retry", store: "redis-flushed-reconcile", want: mishandled, only: reconcile,
-			file: "internal/proxy/retry.go", old: "d := x.store.peek()", new: "d := x.store.claim()",
+			file: "internal/proxy/retry.go", old: "d := x.storePolicy.peek()", new: "d := x.storePolicy.claim()",
 		},
 		{
 			name: "responds with the rejection of its own retry", store: "redis", want: mishandled, only: reconcile,
