@@ -64,7 +64,7 @@ func (m *Memory) freeBody() {
 // reserveReplay replaces the memory for the request body with the memory that the replay needs.
 func (m *Memory) reserveReplay(replay *dedup.Replay) bool {
 	m.freeBody()
-	header := replay.HeaderSize()
+	header := max(0, replay.HeaderSize()-recordOverhead) // the client memory covers an ordinary one
 	switch {
 	case replay.Reader == nil:
 		return m.bodies.GrowForReplay(header + int64(len(replay.Body)))
