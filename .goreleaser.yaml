@@ -26,6 +26,7 @@ archives:
       - src: dist/THIRD-PARTY-NOTICES
         dst: THIRD-PARTY-NOTICES
       - "*.md"
+      - api
       - docs/*.*
       - docs/*/*
       - configs/*.yaml

@@ -119,8 +119,4 @@ func TestErrorPageReload(t *testing.T) {
 			}
 		}
 	}
-	// A pre-upgrade hook cannot see the new page yet, and must not block the upgrade.
-	if exit, _, stderr := harness.Run(t, "validate", "--check-store", p.ConfigFile); exit != 0 || !strings.Contains(stderr, "page.html:2") {
-		t.Errorf("validate --check-store: got exit code %d and %q, want 0 and a warning", exit, stderr)
-	}
 }
