@@ -33,6 +33,9 @@ func TrimBOM(text []byte) []byte { return bytes.TrimPrefix(text, []byte("\ufeff"
 // TooDeep reports whether JSON is nested more deeply than any real document. Decoders recurse, so
 // each byte of such a text can take 250 bytes of stack.
 func TooDeep(text []byte) bool {
+	if bytes.Count(text, []byte("["))+bytes.Count(text, []byte("{")) <= maxJSONDepth {
+		return false // counting is much faster than the loop
+	}
 	depth, quoted := 0, false
 	for i := 0; i < len(text) && depth <= maxJSONDepth; i++ {
 		c := text[i]
