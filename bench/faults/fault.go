@@ -44,6 +44,7 @@ type fault struct {
 	inReadme       bool
 	needsRemedy    bool // the row shows how many operations the default settings lose
 	spikes         bool
+	killsProxy     bool
 	losesResponses bool
 	slowsStore     bool
 	behindNginx    bool // nginx runs between the subject and the service
@@ -71,9 +72,9 @@ var faults = []fault{
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "Proxy's store restarts", inject: inEachCell(restartStore), failsClosed: true},
 	{title: "Proxy restarts", inject: inEachCell(restartProxy(syscall.SIGTERM, 0)), brief: true, failsClosed: true},
-	{title: "`kill -9` of the proxy", inject: inEachCell(restartProxy(syscall.SIGKILL, restartDelay)), failsClosed: true},
+	{title: "`kill -9` of the proxy", inject: inEachCell(restartProxy(syscall.SIGKILL, restartDelay)), killsProxy: true, failsClosed: true},
 	{title: "Proxy restarts behind its socket", inject: inEachCell(restartProxy(syscall.SIGTERM, 0)), socket: true, brief: true, failsClosed: true},
-	{title: "`kill -9` of the proxy behind its socket", inject: inEachCell(restartProxy(syscall.SIGKILL, restartDelay)), socket: true, failsClosed: true},
+	{title: "`kill -9` of the proxy behind its socket", inject: inEachCell(restartProxy(syscall.SIGKILL, restartDelay)), killsProxy: true, socket: true, failsClosed: true},
 }
 
 func inEachCell(inject func(context.Context, *cell) error) func(context.Context, *row) error {

@@ -19,7 +19,7 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// parallelRows limits the number of rows that run concurrently, so that two cores are mostly idle.
+// parallelRows limits the number of rows that run concurrently, so that two cores keep up.
 const parallelRows = 4
 
 // options holds the command's flags, and the version that it measures.
@@ -106,15 +106,20 @@ func (t *table) fill(ctx context.Context, o options) error {
 	}
 	defer database.Close()
 	t.results = make([][]result, len(t.faults))
-	// A spike keeps the machine busy, which would prolong the outages of other rows.
-	return errors.Join(t.fillRows(ctx, o, database, false), t.fillRows(ctx, o, database, true))
+	return errors.Join(
+		t.fillRows(ctx, o, database, parallelRows, func(f fault) bool { return !f.spikes && !f.killsProxy }),
+		// A spike keeps the machine busy, which would prolong the outages of other rows.
+		t.fillRows(ctx, o, database, parallelRows, func(f fault) bool { return f.spikes }),
+		// Beside other rows, a proxy can take seconds to start, which would multiply its outage.
+		t.fillRows(ctx, o, database, 1, func(f fault) bool { return f.killsProxy }),
+	)
 }
 
-// fillRows measures either the rows with spikes or the others.
-func (t *table) fillRows(ctx context.Context, o options, database *testenv.Postgres, spikes bool) error {
-	slots := make(chan struct{}, parallelRows)
+// fillRows measures the selected rows, at most limit at a time.
+func (t *table) fillRows(ctx context.Context, o options, database *testenv.Postgres, limit int, selected func(fault) bool) error {
+	slots := make(chan struct{}, limit)
 	return concurrently(t.faults, func(i int, f fault) (err error) {
-		if f.spikes != spikes {
+		if !selected(f) {
 			return nil
 		}
 		slots <- struct{}{}
