@@ -19,7 +19,7 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// parallelRows limits the number of rows that run concurrently, so that two cores keep up.
+// parallelRows limits the number of rows that run concurrently, to avoid overloading two cores.
 const parallelRows = 4
 
 // options holds the command's flags, and the version that it measures.
@@ -110,12 +110,12 @@ func (t *table) fill(ctx context.Context, o options) error {
 		t.fillRows(ctx, o, database, parallelRows, func(f fault) bool { return !f.spikes && !f.killsProxy }),
 		// A spike keeps the machine busy, which would prolong the outages of other rows.
 		t.fillRows(ctx, o, database, parallelRows, func(f fault) bool { return f.spikes }),
-		// Beside other rows, a proxy can take seconds to start, which would multiply its outage.
+		// These rows run alone, because load from other rows delays the restart by seconds.
 		t.fillRows(ctx, o, database, 1, func(f fault) bool { return f.killsProxy }),
 	)
 }
 
-// fillRows measures the selected rows, at most limit at a time.
+// fillRows measures the selected rows of t. It runs up to limit rows concurrently.
 func (t *table) fillRows(ctx context.Context, o options, database *testenv.Postgres, limit int, selected func(fault) bool) error {
 	slots := make(chan struct{}, limit)
 	return concurrently(t.faults, func(i int, f fault) (err error) {
