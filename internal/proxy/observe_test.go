@@ -1,13 +1,21 @@
 package proxy
 
 import (
+	"context"
 	"errors"
+	"io"
 	"net/http"
+	"runtime"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
+
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
+	"idemproxy/internal/server/limits"
 	"idemproxy/internal/store/driver"
 )
 
@@ -89,5 +97,53 @@ func TestObserveModeUnidentifiedClients(t *testing.T) {
 	f.finish()
 	if got := f.metrics("observed_requests_total"); got != `observed_requests_total{outcome="passed_through",route="/pay"} 2` {
 		t.Errorf("got metrics %s, want 2 passed through", got)
+	}
+}
+
+// Observations that wait for a parser or the store must not pile up, because their senders go on.
+func TestObserveModeLimitsPendingWork(t *testing.T) {
+	const requests = 100
+	for name, c := range map[string]struct {
+		request string
+		pending int
+	}{
+		"ordinary requests": {post("/pay", "k"), requests},
+		"long queries":      {post("/pay?"+strings.Repeat("&", 60_000), "k"), 30},
+		"large bodies":      {strings.Replace(post("/pay", "k"), "1\r\n\r\nk", "600000\r\n\r\n"+strings.Repeat("b", 600_000), 1), 8},
+		"compressed bodies": {post("/pay", "k", "Content-Encoding: gzip"), 8},
+	} {
+		t.Run(name, func(t *testing.T) {
+			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // the limit grows with the CPUs
+			var executions atomic.Int64
+			up := serve(t, func(_ http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				executions.Add(1)
+			})
+			o := options(up, ruleFor("/pay", observeMode, func(r *policy.Rule) {
+				r.MissingHeader, r.KeyFrom = policy.MissingDerive, []policy.KeySource{{Selector: selector.Selector{JSON: "/id"}}}
+			}))
+			stalled, resume := context.WithCancel(t.Context())
+			o.Store = &faultyStore{o.Store, func(_ driver.ID, _ driver.Entry, swap func() (driver.Entry, bool, error)) (driver.Entry, bool, error) {
+				<-stalled.Done()
+				return swap()
+			}}
+			f := newTestProxy(t, o)
+			for range 8 { // no client may wait for these parsers
+				go f.parsers.Do(new(http.Request), 2*limits.MaxSmallRequest, func() { <-stalled.Done() })
+			}
+			for range requests {
+				f.send(c.request)
+			}
+			f.active.requests.Wait(t.Context())
+			resume()
+			f.finish()
+			skipped := f.logs.FilterField(zap.String("would", "overloaded")).Len()
+			if pending := requests - skipped; pending != c.pending {
+				t.Errorf("got %d pending observations, want %d", pending, c.pending)
+			}
+			if lines := f.logs.FilterMessage("request").Len(); executions.Load() != requests || lines != requests {
+				t.Errorf("got %d executions and %d log lines, want %d of each", executions.Load(), lines, requests)
+			}
+		})
 	}
 }

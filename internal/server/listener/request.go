@@ -167,6 +167,9 @@ func headerCost(r *http.Request) int64 {
 	return int64(n + len(r.Trailer)*fieldCost)
 }
 
+// HeaderCost returns the memory that the request's target and header account for, in bytes.
+func (q *Request) HeaderCost() int64 { return q.header + q.cookies }
+
 // AdmitUnguarded reports whether there is memory to forward the request unguarded, which includes
 // extra bytes for its connection to the upstream. Unguarded requests can last indefinitely, so they
 // never get the memory that is kept for guarded ones.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -150,6 +151,30 @@ func TestCostlyParsing(t *testing.T) {
 			}.run(t, func(p *harness.Proxy) { sendTogether(t, p, c.clients, c.req, c.status) })
 		})
 	}
+}
+
+// An observed request is parsed after its response, while its sender goes on to the next one.
+func TestCostlyObservations(t *testing.T) {
+	const clients, requests = 8, 250
+	scenario{
+		Description: "8 clients send 2,000 observed requests with a query of 60,000 parameters",
+		Config:      harness.Config{Routes: "  - {name: x, path: /x/, mode: observe}"},
+	}.run(t, func(p *harness.Proxy) {
+		var senders sync.WaitGroup
+		for range clients {
+			senders.Go(func() {
+				for range requests {
+					req := harness.Request{Target: "/x/?" + strings.Repeat("&", 60_000), Key: harness.NewKey()}
+					p.Send(t, req).WantFresh(t, http.StatusCreated)
+				}
+			})
+		}
+		senders.Wait()
+		// Each of the container's four parsers allows eight of these observations.
+		if pending := p.Metric(t, `idemproxy_requests_in_flight{route="x"}`); pending > 32+clients {
+			t.Errorf("%v observations are pending, want at most %d", pending, 32+clients)
+		}
+	})
 }
 
 func TestReplaysOfLargeHeader(t *testing.T) {
