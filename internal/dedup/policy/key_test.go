@@ -41,10 +41,13 @@ func TestKey(t *testing.T) {
 
 		"first alias":                   {rule: aliases, lines: []string{"Idempotency-Key: a"}, want: "a"},
 		"last alias":                    {rule: aliases, lines: []string{"request-id: a"}, want: "a"},
-		"two aliases":                   {rule: aliases, lines: []string{"Idempotency-Key: a", "Request-Id: a"}, reason: "invalid_key", detail: "sent 2 times"},
-		"two aliases, one empty":        {rule: aliases, lines: []string{"Idempotency-Key: a", "X-Idempotency-Key: "}, reason: "invalid_key", detail: "sent 2 times"},
+		"two aliases":                   {rule: aliases, lines: []string{"Idempotency-Key: a", "Request-Id: a"}, want: "a"},
+		"two aliases, one quoted":       {rule: aliases, lines: []string{`Idempotency-Key: "a"`, "Request-Id: a"}, want: "a"},
+		"two aliases that differ":       {rule: aliases, lines: []string{"Idempotency-Key: a", "Request-Id: A"}, reason: "invalid_key", detail: "different idempotency keys"},
+		"two aliases, one repeated":     {rule: aliases, lines: []string{"Idempotency-Key: a", "Request-Id: a", "Request-Id: a"}, reason: "invalid_key", detail: "sent 2 times"},
+		"two aliases, one empty":        {rule: aliases, lines: []string{"Idempotency-Key: a", "X-Idempotency-Key: "}, reason: "invalid_key", detail: "is empty"},
 		"an alias twice":                {rule: aliases, lines: []string{"Request-Id: a", "Request-Id: b"}, reason: "invalid_key", detail: "sent 2 times"},
-		"every alias":                   {rule: aliases, lines: []string{"Idempotency-Key: a", "X-Idempotency-Key: a", "Request-Id: a"}, reason: "invalid_key", detail: "sent 3 times"},
+		"every alias":                   {rule: aliases, lines: []string{"Idempotency-Key: a", "X-Idempotency-Key: a", "Request-Id: a"}, want: "a"},
 		"empty alias":                   {rule: aliases, lines: []string{"Request-Id: "}, reason: "invalid_key", detail: "is empty"},
 		"an alias of another rule only": {lines: []string{"X-Idempotency-Key: a"}},
 
