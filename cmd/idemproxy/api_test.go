@@ -22,6 +22,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/proxy/problem"
+	"idemproxy/internal/store/redisstore"
 	"idemproxy/test/support/changelog"
 )
 
@@ -33,6 +34,7 @@ func TestAPI(t *testing.T) {
 	current.addSettings(changelog.ParseSchema(t, config.Schema()), "")
 	current.add("computed-default unknown_ttl = %v", new(policy.DefaultRule()).EffectiveUnknownTTL())
 	current.add("computed-default max_buffered_bytes with GOMEMLIMIT=384MiB = %d, at most %d", budget.Limit(384<<20).Default(), budget.Limit(1<<40).Default())
+	current.add("computed-default store.redis.url = %s", redisstore.DefaultURL)
 	current.addCommands()
 	current.addErrors(t)
 	current.addMetrics(t)
