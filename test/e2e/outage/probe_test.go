@@ -163,15 +163,17 @@ func TestWrongHealthPathDelaysNoKeyUntilItPasses(t *testing.T) {
 
 func TestWarningIfHealthPathIsNotFound(t *testing.T) {
 	t.Parallel()
-	s := startUnused(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
-	s.SetProbeHandler(harness.Text(404, ""))
-	for range 3 {
-		s.Send(t, s.newPayment()).WantFresh(t, 201)
-		s.AwaitLog(t, `"level":"warn"`, "health_path answers 404")
-	}
-	s.WantExecutions(t, 3)
-	if n := len(s.Probes()); n != 1 {
-		t.Errorf("got %d probes, want 1", n)
+	for _, status := range []int{404, 405} {
+		s := startUnused(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
+		s.SetProbeHandler(harness.Text(status, ""))
+		for range 3 {
+			s.Send(t, s.newPayment()).WantFresh(t, 201)
+			s.AwaitLog(t, `"level":"warn"`, fmt.Sprint("health_path answers ", status))
+		}
+		s.WantExecutions(t, 3)
+		if n := len(s.Probes()); n != 1 {
+			t.Errorf("%d: got %d probes, want 1", status, n)
+		}
 	}
 }
 
