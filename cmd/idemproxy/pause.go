@@ -80,7 +80,11 @@ func newPause() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return pause(cmd.Context(), c, limit, ready, restart)
+			progress := io.Discard // scripts rely on the silence of a successful pause
+			if cli.IsTerminal(cmd.ErrOrStderr()) {
+				progress = cmd.ErrOrStderr()
+			}
+			return pause(cmd.Context(), c, limit, ready, restart, progress)
 		},
 	}
 	cmd.Flags().SetInterspersed(false) // flags after COMMAND belong to COMMAND
@@ -142,16 +146,20 @@ func restartFunc(cmd *cobra.Command, args []string) (func() error, error) {
 
 // pause pauses the proxy for up to the duration limit, calls restart, and then resumes the proxy.
 // If ready is not empty, it is the upstream path that the proxy polls for readiness before it
-// resumes.
-func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string, restart func() error) error {
+// resumes. pause describes each wait to progress.
+func pause(
+	ctx context.Context, c *cli.Client, limit time.Duration, ready string, restart func() error, progress io.Writer,
+) error {
 	if ready != "" && ready[0] != '/' {
 		return cli.Usagef("--ready must be an absolute path, such as /health")
 	}
+	fmt.Fprintf(progress, "Queuing new requests, and waiting up to %v for running requests to finish...\n", limit/2)
 	session, err := c.Pause(ctx, limit)
 	if err != nil {
 		return fmt.Errorf("the command was not run: %w", err)
 	}
 	defer session.Close()
+	fmt.Fprintln(progress, "The proxy is paused.")
 	runErr := restart()
 	if runErr != nil {
 		runErr = fmt.Errorf("the command failed: %w", runErr)
@@ -160,7 +168,11 @@ func pause(ctx context.Context, c *cli.Client, limit time.Duration, ready string
 	if ready != "" {
 		query.Set("ready", ready)
 	}
+	fmt.Fprintln(progress, "Waiting for the upstream to be ready...")
 	resumeErr := c.Call(ctx, http.MethodPost, "/resume", query, nil, nil)
+	if resumeErr == nil {
+		fmt.Fprintln(progress, "The proxy has resumed.")
+	}
 	if runErr != nil && resumeErr != nil {
 		return fmt.Errorf("%w; %w", runErr, resumeErr)
 	}
