@@ -41,7 +41,7 @@ func within(section, path string) bool {
 func diff(x, y reflect.Value, path string, visit func(string)) {
 	t := x.Type()
 	switch {
-	case isSections(t) && x.Len() == y.Len():
+	case isSections(t) && x.Len() == y.Len() && x.IsNil() == y.IsNil():
 		for i := range x.Len() {
 			diff(x.Index(i), y.Index(i), fmt.Sprintf("%s[%d]", path, i), visit)
 		}

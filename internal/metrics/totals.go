@@ -18,7 +18,7 @@ type Counts struct {
 	InFlight        int64            `json:"in_flight"`
 	Waiting         int64            `json:"waiting"`
 	Requests        map[string]int64 `json:"requests"`
-	ReplayedErrors  int64            `json:"replayed_errors"` // replays with a 5xx status, which Requests includes
+	ReplayedErrors  int64            `json:"replayed_errors"` // replays of a 5xx or a match of error_if, which Requests includes
 	Conflicts       map[string]int64 `json:"conflicts"`
 	Rejects         map[string]int64 `json:"rejects"`
 	UnknownOutcomes map[string]int64 `json:"unknown_outcomes"`

@@ -106,6 +106,13 @@ func (s *Span) EndWithStatus(status int, failed bool) {
 	s.span.End()
 }
 
+// SetError gives the span the status Error, whatever its HTTP status turns out to be.
+func (s *Span) SetError(description string) {
+	if s != nil {
+		s.span.SetStatus(codes.Error, description)
+	}
+}
+
 // EndRequest ends a span started by Tracer.Start. The code, keyHash, and unknownCause arguments are
 // omitted from the span if they are empty.
 func (s *Span) EndRequest(status int, outcome, code, keyHash, unknownCause string) {

@@ -2,6 +2,7 @@ package keyadmin
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
@@ -47,7 +48,7 @@ func WriteCSV(w io.Writer, keys []KeyDetails) error {
 		}
 		unreliable := k.ReferenceUnreliable || escapeCell(k.Reference) != k.Reference
 		row := []string{
-			string(k.ID), since, string(k.State), k.Cause, k.Route, k.Instance, k.Method,
+			string(k.ID), since, string(k.State), cmp.Or(k.RecordedError(), k.Cause), k.Route, k.Instance, k.Method,
 			k.Path, k.RequestID, k.Reference, strconv.FormatBool(unreliable),
 		}
 		for i := range row {
@@ -177,21 +178,36 @@ func parseRow(cells map[string]string) (row Row, err error) {
 		return row, fmt.Errorf("outcome: must be %s, because the row has a response", Executed)
 	case row.Outcome == "":
 		return row, nil
-	case cell("state") != string(dedup.KeyUnknown):
-		// A request that was still running at the time of the export may have taken effect after
-		// the operator checked the upstream.
-		return row, errors.New("state: only keys that were exported as unknown can be resolved; clear the row's outcome, and use `keys purge --hash` for a recorded error that took no effect")
+	}
+	row.Key.Cause = new(cell("cause"))
+	if err := checkResolvable(dedup.KeyState(cell("state")), row.Key, hasResponse); err != nil {
+		return row, err
 	}
 	// A zero time would match any version of the key.
 	row.Key.Since, err = time.Parse(time.RFC3339, cell("since"))
 	if err != nil || row.Key.Since.IsZero() {
 		return row, errors.New("since: must be the exported timestamp, such as 2026-03-01T12:34:56.789Z; in a spreadsheet, import the column as text")
 	}
-	row.Key.Cause = new(cell("cause"))
 	if hasResponse {
 		row.Key.Response, err = parseResponse(cell("response_status"), cell("response_headers"), cells["response_body"])
 	}
 	return row, err
+}
+
+// checkResolvable returns an error unless a row with the given state and key may be resolved. A
+// request that was still running at the time of the export may have taken effect after the operator
+// checked the upstream.
+func checkResolvable(state dedup.KeyState, key KeyRef, hasResponse bool) error {
+	switch {
+	case state == dedup.KeyUnknown && !key.isRecordedError():
+		return nil
+	case state != dedup.KeyCompleted || !key.isRecordedError():
+		return errors.New("state: only unknown outcomes and recorded errors can be resolved, as `keys list --failed --csv` exports them; clear the row's outcome")
+	case hasResponse:
+		return errors.New("response_status: " + noResponseForError + "; clear the row's response columns")
+	default:
+		return nil
+	}
 }
 
 // parseResponse builds a response from its cells. The headers cell has one header per line.

@@ -3,7 +3,9 @@ package keyadmin
 import (
 	"encoding/base64"
 	"errors"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -21,20 +23,37 @@ type KeyDetails struct {
 	Since    time.Time      `json:"since,omitzero"`     // claim or completion time, according to that instance's clock
 	Cause    string         `json:"cause,omitempty"`    // why the outcome is unknown or the response was not stored
 
-	// These fields identify the request of a claim, an unknown outcome, or a 5xx response; see
-	// policy.RequestInfo.
+	// These fields identify the request of a claim, an unknown outcome, or a recorded error; see
+	// policy.RequestInfo. A 4xx has only the reference.
 	Method              string `json:"method,omitempty"`
 	Path                string `json:"path,omitempty"`
 	RequestID           string `json:"request_id,omitempty"`
 	Reference           string `json:"reference,omitempty"`
 	ReferenceUnreliable bool   `json:"reference_inexact,omitempty"`
 
-	LeaseLeft float64 `json:"lease_left_seconds,omitempty"`
-	TTLLeft   float64 `json:"ttl_left_seconds,omitempty"`
-	Status    int     `json:"status,omitempty"`              // status code of the recorded response
-	NotStored bool    `json:"response_not_stored,omitempty"` // the response was not stored
-	Size      int     `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
+	LeaseLeft      float64 `json:"lease_left_seconds,omitempty"`
+	TTLLeft        float64 `json:"ttl_left_seconds,omitempty"`
+	Status         int     `json:"status,omitempty"`              // status code of the recorded response
+	MatchesErrorIf bool    `json:"error_if,omitempty"`            // the response is a 2xx that counts as a 500
+	NotStored      bool    `json:"response_not_stored,omitempty"` // the response was not stored
+	Size           int     `json:"size_bytes"`                    // stored size in bytes, including any separately stored body parts
 }
+
+// RecordedError describes the key's response if it is an error, as in "402" or "200 error_if".
+// Otherwise, it returns "".
+func (k *KeyDetails) RecordedError() string {
+	switch {
+	case k.MatchesErrorIf:
+		return strconv.Itoa(k.Status) + " error_if"
+	case k.Status >= 400:
+		return strconv.Itoa(k.Status)
+	default:
+		return ""
+	}
+}
+
+// recordedErrorSyntax matches the results of RecordedError.
+var recordedErrorSyntax = regexp.MustCompile(`^([4-9]\d\d|2\d\d error_if)$`)
 
 // details decodes e.
 func details(e driver.Entry) KeyDetails {
@@ -57,7 +76,7 @@ func details(e driver.Entry) KeyDetails {
 	}
 	k.Method, k.Path, k.RequestID = r.Request.Method, r.Request.Path, r.Request.RequestID
 	k.Reference, k.ReferenceUnreliable = r.Request.Reference, r.Request.ReferenceUnreliable
-	k.Status, k.NotStored = r.KnownStatus(), r.NotStored
+	k.Status, k.MatchesErrorIf, k.NotStored = r.KnownStatus(), r.MatchesErrorIf, r.NotStored
 	k.Size += int(r.Parts.Length)
 	// The record's strings point into e.Data, and would keep the whole response in memory.
 	for _, s := range []*string{&k.Route, &k.Instance, &k.Cause, &k.Method, &k.Path, &k.RequestID, &k.Reference} {

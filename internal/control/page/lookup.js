@@ -34,6 +34,7 @@ function describe(k) {
       break;
     case "completed":
       p.append(k.status ? "Its response has status " + k.status : "The request was executed");
+      if (k.error_if) p.append(" and matches error_if, so it counts as a 500");
       if (when) p.append(", recorded ", when);
       p.append(k.response_not_stored ? ". The response was not stored" + (k.cause ? " (" + k.cause + ")" : "") + ", so retries are rejected" + left + "." : ". It is replayed to retries" + left + ".");
       break;
@@ -93,7 +94,7 @@ function recordForm(k) {
 function showFound(k, { note, byClient } = {}) {
   const line = element("div", "", "line");
   const pill = element("span", labels[k.state] || k.state, "pill");
-  pill.dataset.tone = tones[k.state] || "neutral";
+  pill.dataset.tone = k.error_if ? "warn" : tones[k.state] || "neutral";
   line.append(pill, element("strong", k.route || ""));
   const parts = [line, describe(k), requestDetails(k), element("p", k.key_hash, "hash")];
   if (k.key_source) line.append(element("span", "from " + k.key_source, "note"));

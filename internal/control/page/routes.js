@@ -120,7 +120,7 @@ function showCard(card, route) {
   const rejected = [formatCounts(route.conflicts), formatCounts(route.rejects)].filter(Boolean).join(", ");
   const unknown = formatCounts(route.unknown_outcomes);
   setText(card.more, "In flight " + count(route.in_flight) + (route.waiting ? ", waiting " + count(route.waiting) : "") + ". Rejected so far: " + (rejected || "none") + "."
-    + (route.replayed_errors ? " Replayed 5xx errors: " + count(route.replayed_errors) + "." : "")
+    + (route.replayed_errors ? " Replayed server errors (5xx or error_if): " + count(route.replayed_errors) + "." : "")
     + (unknown && " Unknown outcomes: " + unknown + ".")
     + (route.would ? " Outcomes in enforce mode would have been: " + (formatCounts(route.would) || "none yet") + "." : ""));
   showRule(card, route.settings);

@@ -96,6 +96,9 @@ var settingEffects = map[string]effect{
 	"release_if[].json":        {"/other", sameKeys, changesReport},
 	"release_if[].header":      {"X-Error", sameKeys, changesReport},
 	"release_if[].equals":      {"busy", sameKeys, changesReport},
+	"error_if[].json":          {"/other", sameKeys, changesReport},
+	"error_if[].header":        {"X-Error", sameKeys, changesReport},
+	"error_if[].equals":        {"busy", sameKeys, changesReport},
 	"unknown_statuses":         {"[5xx]", sameKeys, changesReport},
 	"on_store_failure":         {"pass-through", sameKeys, changesReport},
 	"docs_url":                 {"https://docs.example", sameKeys, sameReport},
@@ -192,6 +195,7 @@ func sampleRules() []policy.Rule {
 	derived.MissingHeader = policy.MissingDerive
 	derived.KeyFrom = []policy.KeySource{{All: []policy.KeyPart{{Selector: selector.Selector{JSON: "/id"}}}}, {Fingerprint: time.Minute}}
 	derived.ReleaseIf = []policy.ValueCondition{{JSON: "/error"}}
+	derived.ErrorIf = []policy.ValueCondition{{JSON: "/errors"}}
 
 	verified := plain
 	verified.TenantHeader = "X-Tenant"

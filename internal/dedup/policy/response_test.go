@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"net/textproto"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -78,6 +79,45 @@ func TestReleaseIfHeader(t *testing.T) {
 		header, trailer := textproto.MIMEHeader{"Grpc-Status": strings.Fields(tc.header)}, textproto.MIMEHeader{"Grpc-Status": strings.Fields(tc.trailer)}
 		if got := rule.ReleasesResponse(header, trailer, nil); got != tc.want {
 			t.Errorf("header %q, trailer %q: ReleasesResponse = %v, want %v", tc.header, tc.trailer, got, tc.want)
+		}
+	}
+}
+
+func TestErrorIfWithoutEquals(t *testing.T) {
+	rule := policy.Rule{ErrorIf: []policy.ValueCondition{{JSON: "/error"}, {Header: "X-Error"}}}
+	for value, want := range map[string]bool{
+		`null`: false, `false`: false, `0`: false, `0.0`: false, `[]`: false, `{}`: false,
+		`true`: true, `-1`: true, `["db", 1]`: true, `[null]`: true, `{"code": 0}`: true,
+	} {
+		quoted := strconv.Quote(value)
+		inBody := rule.MatchesErrorIf(nil, nil, []byte(`{"error": `+value+`}`))
+		inString := rule.MatchesErrorIf(nil, nil, []byte(`{"error": `+quoted+`}`))
+		inHeader := rule.MatchesErrorIf(headers("X-Error: "+value), nil, nil)
+		inTrailer := rule.MatchesErrorIf(nil, headers("X-Error: "+value), nil)
+		if inBody != want || inString != want || inHeader != want || inTrailer != want {
+			t.Errorf("%s: got %t in the body, %t in a string, %t in a header, and %t in a trailer, want %t",
+				value, inBody, inString, inHeader, inTrailer, want)
+		}
+	}
+	for _, body := range []string{
+		``, `{}`, `{"error": ""}`, `{"error": [ ]}`, `{"data": {"error": 1}}`, `[{"error": 1}]`, `{"error": 0, "error": 1}`, `{"error": 1`,
+	} {
+		if rule.MatchesErrorIf(headers("X-Error: "), nil, []byte(body)) {
+			t.Errorf("%s matches", body)
+		}
+	}
+}
+
+func TestErrorIfInGuarantee(t *testing.T) {
+	const match = "2xx with /error/code = 13"
+	for onUnknown, wantTwice := range map[policy.UnknownOutcome]bool{policy.UnknownHold: false, policy.UnknownAtLeastOnce: true} {
+		g := newRule(t, func(r *policy.Rule) {
+			r.ErrorIf, r.OnUnknownOutcome = []policy.ValueCondition{{JSON: "/error/code", Equals: "13"}}, onUnknown
+			r.ExpandAtLeastOnce()
+		}).Guarantee(nil)
+		twice, never := strings.Join(g.CanRunTwiceIf, "; "), strings.Join(g.MayNeverRunIf, "; ")
+		if strings.Contains(twice, match) != wantTwice || strings.Contains(never, match) == wantTwice {
+			t.Errorf("%s: can run twice if %s\nmay never run if %s", onUnknown, twice, never)
 		}
 	}
 }

@@ -17,10 +17,10 @@ const referenceRoute = `  - {name: payments, path: /payments, reference: {header
 // An export is a table of unknown outcomes that a test fills in like an operator.
 type export [][]string
 
-// exportKeys exports the unknown outcomes.
+// exportKeys exports the unknown outcomes and recorded errors.
 func exportKeys(t *testing.T, p *harness.ControlledProxy) export {
 	t.Helper()
-	out, err := harness.Command("keys", "list", "-c", p.ConfigFile, "--state", "unknown", "--csv").Output()
+	out, err := harness.Command("keys", "list", "-c", p.ConfigFile, "--failed", "--csv").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,6 +111,83 @@ func TestResolveFromFile(t *testing.T) {
 		p.AwaitLog(t, "operator changed keys", `"outcome":"not-executed"`)
 		p.AwaitLog(t, "operator changed keys", `"outcome":"executed"`)
 	})
+}
+
+// Recorded errors are resolved in the same file as unknown outcomes.
+func TestResolveRecordedErrors(t *testing.T) {
+	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
+		up := harness.NewUpstream(t, harness.Created)
+		p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: referenceRoute, Defaults: "error_if: [{json: /error}]"})
+		fail := func(reference string, status int) *harness.Response {
+			up.SetHandler(harness.Text(status, `{"error": "failed"}`))
+			defer up.SetHandler(harness.Created)
+			return p.Send(t, orderRequest(reference)).WantFresh(t, status)
+		}
+		for reference, status := range map[string]int{"free": 200, "ran": 200, "denied": 403, "crashed": 500, "unknown": 502, "again": 500, "repaired": 500} {
+			fail(reference, status)
+		}
+		declined := fail("declined", 402)
+		p.Send(t, orderRequest("paid")).WantFresh(t, 201)
+		harness.DecodeControl[harness.Object](t, p.Call(t, "DELETE", "/api/keys?failed=true", ""), 400, "bad_request")
+		harness.DecodeControl[harness.Object](t, p.Call(t, "GET", "/api/keys?failed=false", ""), 400, "bad_request")
+
+		table := exportKeys(t, p)
+		var causes []string
+		for _, row := range table[1:] {
+			causes = append(causes, row[slices.Index(table[0], "cause")])
+		}
+		if got := strings.Join(slices.Sorted(slices.Values(causes)), ","); got != "200 error_if,200 error_if,402,403,500,500,500,gateway" {
+			t.Fatalf("got the causes %s", got)
+		}
+		table.mark("ran", "executed", "201")
+		wantOutput(t, table.resolve(t, p, 2), "nothing was changed", "a recorded error can't be replaced with a response")
+		table.mark("ran", "executed", "")
+		for _, reference := range []string{"free", "denied", "crashed", "unknown", "again", "repaired"} {
+			table.mark(reference, "not-executed")
+		}
+
+		// Two keys change after the export: one gets the same error again, and the other succeeds.
+		for _, reference := range []string{"again", "repaired"} {
+			p.PurgeKeys(t, "reference="+reference)
+		}
+		again, repaired := fail("again", 500), p.Send(t, orderRequest("repaired")).WantFresh(t, 201)
+		wantOutput(t, table.resolve(t, p, 1), "skipped: the key has changed", "skipped: the key has a recorded response", "5 resolved, 2 skipped, 1 unmarked")
+		p.AwaitMetrics(t, map[string]float64{`operator_actions_total{action="resolve"}`: 5})
+
+		for _, reference := range []string{"free", "denied", "crashed", "unknown"} {
+			p.Send(t, orderRequest(reference)).WantFresh(t, 201)
+		}
+		wantOutput(t, table.resolve(t, p, 1), "0 resolved, 7 skipped")
+		p.Send(t, orderRequest("ran")).WantRejected(t, 409, "response_not_stored")
+		p.Send(t, orderRequest("declined")).WantReplayOf(t, declined)
+		p.Send(t, orderRequest("again")).WantReplayOf(t, again)
+		p.Send(t, orderRequest("repaired")).WantReplayOf(t, repaired)
+		up.WantExecutions(t, 9+2+4)
+	})
+}
+
+// The control API resolves a recorded error only as it was listed, and never with a response. A
+// stranger can create a 400 with another client's reference at any time.
+func TestRecordedErrorGetsNoResponse(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Text(400, "invalid"))
+	p := harness.StartWithControl(t, harness.Config{UpstreamURL: up.URL, Routes: referenceRoute})
+	first := p.Send(t, orderRequest("victim")).WantFresh(t, 400)
+	row := exportKeys(t, p)[1]
+	names := strings.NewReplacer("KEY", fmt.Sprintf(`"key_hash": %q`, strings.TrimPrefix(row[0], "'")), "SINCE", fmt.Sprintf(`"since": %q`, row[1]))
+	for body, status := range map[string]int{
+		`{"keys": [{KEY, SINCE, "cause": "400"}], "response": {"status": 201}}`:                   400,
+		`{"keys": [{KEY, SINCE, "cause": "400", "response": {"status": 201}}], "executed": true}`: 400,
+		`{"keys": [{KEY, "cause": "400"}], "not_executed": true}`:                                 400,
+		`{"keys": [{KEY, SINCE, "cause": "500"}], "not_executed": true}`:                          409,
+		`{"keys": [{KEY, SINCE}], "response": {"status": 201}}`:                                   409,
+		`{"keys": [{KEY}], "not_executed": true, "force": true}`:                                  409,
+	} {
+		if res := p.Call(t, "POST", "/api/keys/resolve", names.Replace(body)); res.Status != status {
+			t.Errorf("%s: got %s, want %d", body, res, status)
+		}
+	}
+	p.Send(t, orderRequest("victim")).WantReplayOf(t, first)
 }
 
 // A large file is applied in batches that the control API accepts and the audit log can hold.

@@ -2,6 +2,7 @@ package operations
 
 import (
 	"bytes"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -251,5 +252,23 @@ func TestUnreachableCollectorDoesNotBlock(t *testing.T) {
 				t.Errorf("got %d export warnings, want 1", n)
 			}
 		})
+	}
+}
+
+func TestMatchOfErrorIfFailsSpans(t *testing.T) {
+	t.Parallel()
+	c, up := newHTTPCollector(t), harness.NewUpstream(t, harness.Text(200, `{"error": "failed"}`))
+	p := harness.Start(t, harness.Config{
+		Store: harness.MemoryStore(), UpstreamURL: up.URL, Tracing: fmt.Sprintf("otlp_endpoint: %q", c.endpoint),
+		Routes: harness.PaymentsRoute, Defaults: "error_if: [{json: /error}]",
+	})
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 200)
+	p.Stop()
+	all := c.spans()
+	executed, replayed := all.requests()[0], all.requests()[1]
+	for _, span := range []*tracepb.Span{executed, all.children(executed)["upstream"], replayed} {
+		if span.GetStatus().GetCode() != tracepb.Status_STATUS_CODE_ERROR || attributes(span.GetAttributes())["http.response.status_code"] != "200" {
+			t.Errorf("got %v, want an error with the HTTP status 200", span)
+		}
 	}
 }

@@ -1,6 +1,7 @@
 package operations
 
 import (
+	"compress/gzip"
 	"context"
 	"fmt"
 	"net"
@@ -9,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"idemproxy/test/e2e/harness"
 )
@@ -206,5 +208,49 @@ func TestCorrectTrafficRaisesNoWarning(t *testing.T) {
 			p.up.WantExecutions(t, 5*rounds) // a payment, an event, and three logins
 		}
 		p.wantWarnings(t, "[]")
+	})
+}
+
+func TestErrorInSuccessRaisesWarning(t *testing.T) {
+	t.Parallel()
+	compressed := func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+		w.Header().Set("Content-Encoding", "gzip")
+		z := gzip.NewWriter(w)
+		fmt.Fprint(z, `{"data": null, "errors": [{"message": "sekrit"}]}`)
+		z.Close()
+	}
+	forEachWatchedMode(t, func(t *testing.T, p watchedProxy) {
+		send := func(h harness.Handler) {
+			p.up.SetHandler(h)
+			p.Send(t, harness.Request{Key: harness.NewKey(), Header: []string{"Authorization: Bearer sekrit"}})
+			p.awaitIdle(t)
+		}
+		warnings := func() float64 {
+			return p.Metric(t, `idemproxy_traffic_warnings_total{reason="error_in_success",route="default"}`)
+		}
+		// Only one body in each 100 ms is parsed, so each response is repeated for longer than that.
+		wantSilence := func(h harness.Handler) {
+			t.Helper()
+			for range 3 {
+				time.Sleep(60 * time.Millisecond)
+				send(h)
+			}
+			p.wantWarnings(t, "[]")
+		}
+		wantSilence(harness.Text(200, `{"error": null, "errors": [], "result": {"error": "sekrit"}}`))
+		wantSilence(harness.Text(402, `{"error": "sekrit"}`))
+		for _, h := range []harness.Handler{harness.Text(200, `{"id": 1, "error": ["sekrit"]}`), compressed} {
+			before := warnings()
+			harness.Eventually(t, "a warning", func() bool { send(h); return warnings() > before })
+		}
+		p.AwaitLog(t, "error_in_success", "set error_if")
+
+		p.Config.Defaults = "error_if: []"
+		p.Reconfigure(t, p.Config)
+		p.AwaitReloads(t, "success", 1)
+		wantSilence(compressed)
+		if strings.Contains(p.Log.String(), "sekrit") {
+			t.Error("the log has a part of a body")
+		}
 	})
 }

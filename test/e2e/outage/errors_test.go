@@ -181,3 +181,11 @@ func TestRefusedConnectionCountsAsUnreachable(t *testing.T) {
 		`requests_total{outcome="rejected",route="payments"}`:           1,
 	})
 }
+
+func TestMatchOfErrorIfStartsProbe(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: with(holdRoute, "error_if: [{json: /error}]"), OutageTimeout: patient, Upstream: healthPath})
+	s.SetProbeHandler(serverError)
+	s.Send(t, s.newPayment(harness.Text(200, `{"error": "the database is down"}`))).WantFresh(t, 200)
+	s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
+}

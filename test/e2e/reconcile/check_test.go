@@ -105,3 +105,19 @@ func TestCheckFollowsFirstSuccessAndWaitsForItem(t *testing.T) {
 	first.wantLookups(t, 2)
 	second.wantLookups(t, 0)
 }
+
+// A failure has no item to find, so it must not test the lookup.
+func TestMatchOfErrorIfIsNotLookedUp(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Text(200, `{"error": "declined"}`))
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `
+  - {name: payments, path: /pay, methods: [POST], reference: {json: /ref}, error_if: [{json: /error}],
+     on_unknown_outcome: reconcile, reconcile: {url: "/pay?ref={reference}", match: /ref}}`})
+	p.Send(t, harness.Request{Key: harness.NewKey(), Body: `{"ref": "declined"}`}).WantFresh(t, 200)
+	up.SetHandler(harness.Text(200, `{"ref": "paid"}`))
+	p.Send(t, harness.Request{Key: harness.NewKey(), Body: `{"ref": "paid"}`}).WantFresh(t, 200)
+	p.AwaitMetrics(t, map[string]float64{checks("payments", "found"): 1})
+	if lookup := up.Last(t); lookup.Target != "/pay?ref=paid" || len(up.Requests()) != 3 {
+		t.Errorf("got %d requests, the last for %s, want only a lookup of the success", len(up.Requests()), lookup.Target)
+	}
+}

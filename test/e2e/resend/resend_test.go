@@ -123,7 +123,7 @@ func TestOnlyTheSameRequestIsResent(t *testing.T) {
 // TestResponses shows what each kind of response does to a first attempt and to a resend.
 func TestResponses(t *testing.T) {
 	t.Parallel()
-	s, p := start(t, harness.MemoryStore(), route("release_if: [{json: /status, equals: later}]", "max_response_body: 4MiB"))
+	s, p := start(t, harness.MemoryStore(), route("release_if: [{json: /status, equals: later}]", "error_if: [{json: /error}]", "max_response_body: 4MiB"))
 	const recorded, forwarded, withheld = "recorded", "forwarded", 0
 	stream := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
 		w.Header().Set("Content-Type", "text/event-stream")
@@ -149,6 +149,8 @@ func TestResponses(t *testing.T) {
 		"redirect to a login":        {redirect(302, "/login"), 302, withheld, forwarded},
 		"rate limit":                 {harness.Text(429, ""), 429, withheld, forwarded},
 		"release_if":                 {harness.Text(200, `{"status": "later"}`), 200, withheld, forwarded},
+		"error_if":                   {harness.Text(200, `{"error": 1}`), 200, 200, forwarded},
+		"error_if with the ID":       {withID(harness.Text(200, `{"error": 1}`)), 200, 200, recorded},
 		"another ID": {func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
 			w.Header().Set(operationHeader, "another")
 			w.WriteHeader(402)

@@ -16,6 +16,7 @@ replay_auth: {url: ""}
 # Only a recorded 2xx keeps the key. Every other delivery is handled again.
 release_statuses: [3xx, 4xx, 5xx]
 unknown_statuses: []
+error_if: []                 # a sender that saw 200 doesn't retry
 on_unknown_outcome: release
 in_flight: wait
 in_flight_status: 503        # some senders do not retry a 409

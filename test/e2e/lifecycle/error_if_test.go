@@ -1,0 +1,115 @@
+package lifecycle
+
+import (
+	"compress/gzip"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"idemproxy/test/e2e/harness"
+)
+
+const (
+	errorIf      = `error_if: [{json: /error}, {header: X-Sum, equals: confidential}]`
+	databaseDown = `{"error": "the database is down"}`
+)
+
+func TestErrorIfCountsAs500(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := harness.StartWithControl(t, harness.Config{
+		Store: harness.MemoryStore(), UpstreamURL: up.URL, Defaults: errorIf + ", max_response_body: 4MiB", Routes: `
+  - {name: once, path: /once}
+  - {name: again, path: /again, on_unknown_outcome: at-least-once}
+  - {name: direct, path: /direct, mode: "off"}`,
+	})
+	var matches, failed int
+	for name, tc := range map[string]struct {
+		handler harness.Handler
+		matches bool
+	}{
+		"body":    {harness.Text(200, databaseDown), true},
+		"202":     {harness.Text(202, databaseDown), true},
+		"trailer": {respondWith("text/plain", "no", true), true},
+		"gzip": {func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+			w.Header().Set("Content-Encoding", "gzip")
+			z := gzip.NewWriter(w)
+			io.WriteString(z, databaseDown)
+			z.Close()
+		}, true},
+		"success":      {harness.Text(200, `{"result": 1, "error": null}`), false},
+		"402":          {harness.Text(402, databaseDown), false},
+		"batch":        {harness.Text(200, "["+databaseDown+"]"), false},
+		"not buffered": {harness.Text(200, databaseDown+strings.Repeat(" ", harness.MiB)), false},
+		"stream":       {respondWith("text/event-stream", "data: "+databaseDown+"\n\n", true), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			up.SetHandler(tc.handler)
+			direct := p.Send(t, harness.Request{Target: "/direct"})
+			for _, target := range []string{"/once", "/again"} {
+				req := harness.Request{Target: target, Key: harness.NewKey(), Body: harness.Unique("order")}
+				up.SetHandler(tc.handler)
+				first := p.Send(t, req).WantFresh(t, direct.Status)
+				if string(first.Body) != string(direct.Body) || first.Get("X-Should-Retry") != "" {
+					t.Errorf("got\n%s\nwant the upstream's response\n%s", first, direct)
+				}
+				up.SetHandler(harness.Created)
+				if tc.matches && target == "/again" {
+					p.SendAndReplay(t, req, 201)
+					up.WantBodyExecutions(t, req.Body, 2)
+				} else {
+					p.Send(t, req).WantReplayOf(t, first)
+					up.WantBodyExecutions(t, req.Body, 1)
+				}
+			}
+			if tc.matches {
+				matches++
+			}
+			if tc.matches || direct.Status >= 400 {
+				failed++
+			}
+		})
+	}
+	p.AwaitMetrics(t, map[string]float64{
+		`recorded_errors_total{route="once"}`: float64(matches), `replayed_errors_total{route="once"}`: float64(matches),
+		`recorded_errors_total{route="again"}`: 0, `requests_total{outcome="released",route="again"}`: float64(matches),
+	})
+	for query, want := range map[string]int{"status=5xx": matches, "route=once&failed=true": failed} {
+		if got := len(p.ListKeys(t, query)); got != want {
+			t.Errorf("%s: got %d keys, want %d", query, got, want)
+		}
+	}
+	for _, outcome := range []string{"executed", "replayed", "released"} {
+		p.AwaitLog(t, `"outcome":"`+outcome+`"`, `"status":200`, `"error_if":true`)
+	}
+	if _, out, _ := harness.Run(t, "explain", "-c", p.ConfigFile, "POST", "/once"); !strings.Contains(out, "error_if[0].json") {
+		t.Errorf("explain does not show the conditions:\n%s", out)
+	}
+}
+
+func TestErrorIfFollowsOtherSettings(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Text(200, databaseDown))
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Defaults: errorIf, Routes: `
+  - {name: held, path: /held, unknown_statuses: [500]}
+  - {name: freed, path: /freed, release_if: [{json: /error, equals: the database is down}]}`})
+	held, freed := harness.Request{Target: "/held", Key: harness.NewKey()}, harness.Request{Target: "/freed", Key: harness.NewKey()}
+	p.Send(t, held).WantFresh(t, 200)
+	p.Send(t, freed).WantFresh(t, 200)
+	up.SetHandler(harness.Created)
+	p.Send(t, held).WantRejected(t, 409, "outcome_unknown")
+	p.Send(t, freed).WantFresh(t, 201)
+}
+
+func TestErrorIfIsObserved(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(200, databaseDown),
+		`  - {name: payments, path: /pay, mode: observe, on_unknown_outcome: at-least-once, `+errorIf+`}`)
+	req := harness.Request{Key: harness.NewKey()}
+	p.Send(t, req).WantFresh(t, 200)
+	p.AwaitLog(t, `"would":"released"`, `"error_if":true`)
+	up.SetHandler(harness.Created)
+	p.Send(t, req)
+	p.AwaitObserved(t, "executed", 1)
+}
