@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -28,6 +29,7 @@ const (
 	guide        page = "guides/compose.md"
 	reference    page = "reference/deployment.md"
 	changingKeys page = "operations/changing-keys.md"
+	runbook      page = "operations/unknown-outcomes.md"
 )
 
 // rules is the path of the guide's configuration file.
@@ -57,6 +59,8 @@ type shape struct {
 	deploy  []string // the arguments of redeploy.sh
 	// check, if set, tests what is special about the shape, after step 5.
 	check func(*testing.T, *project)
+	// neighbor, if set, starts another project on a network that both share, after step 4.
+	neighbor func(*testing.T, shape) *project
 }
 
 const shopService = `app: {image: "shop:1", environment: ENV`
@@ -71,14 +75,11 @@ var shapes = map[string]shape{
 	"named networks": {
 		compose: `{services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"], networks: [front, back]}}, networks: {front: {}, back: {}}}`,
 		adopt: func(t *testing.T, p *project) {
-			p.merge(t, `services: {idemproxy: {networks: [front, back, idemproxy]}}`)
+			p.replaceDefaultNetwork(t, "front: {}, back: {}")
 			p.movePort(t, "app", "idemproxy")
 		},
-		balance: func(t *testing.T, p *project) {
-			p.merge(t, `services: {idemproxy-entry: {networks: [front, back]}}`)
-			p.movePort(t, "idemproxy", "idemproxy-entry")
-		},
-		deploy: []string{"app"},
+		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
+		deploy:  []string{"app"},
 	},
 	"php-fpm": {
 		compose: `services: {app: {image: "php:8.2-fpm", environment: ENV, volumes: ["./index.php:/index.php:ro"]}, ` + nginxService + `}`,
@@ -89,7 +90,8 @@ var shapes = map[string]shape{
 		},
 		adopt: func(t *testing.T, p *project) {
 			p.merge(t, `services: {idemproxy: {depends_on: {app: null, nginx: {condition: service_started, restart: true}}}}`)
-			p.edit(t, rules, "http://app:3000", "http://nginx:80")
+			p.merge(t, `services: {app: {networks: null}, nginx: {networks: {default: {}, idemproxy-http: {aliases: [idemproxy-upstream]}}}}`)
+			p.edit(t, rules, ":3000", ":80")
 			p.movePort(t, "nginx", "idemproxy")
 		},
 		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
@@ -98,16 +100,23 @@ var shapes = map[string]shape{
 	"nginx in front": {
 		compose: `services: {` + shopService + `}, ` + nginxService + `}`,
 		files:   map[string]string{"nginx.conf": `server { location / { proxy_pass http://app:3000; } }`},
-		adopt: func(t *testing.T, p *project) {
-			lines := reference.block(t, "resolver")
-			p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(lines, "$", "$$"))
-			p.compose(t, "restart", "nginx")
+		adopt:   pointNginxAtProxy,
+		balance: pointNginxAtEntry,
+		deploy:  []string{"app"},
+	},
+	"shared default network": {
+		compose: `{networks: {default: {name: a-shared, external: true}}, services: {` + shopService + `}, ` + nginxService + `}}`,
+		files:   map[string]string{"nginx.conf": `server { location / { proxy_pass http://app:3000; } }`},
+		adopt:   pointNginxAtProxy,
+		balance: pointNginxAtEntry,
+		deploy:  []string{"app"},
+		neighbor: func(t *testing.T, s shape) *project { // it follows the whole guide too
+			staging := newUserProject(t, s)
+			staging.paste(t)
+			s.adopt(t, staging)
+			staging.addSecondInstance(t, s)
+			return staging
 		},
-		balance: func(t *testing.T, p *project) {
-			p.edit(t, "nginx.conf", "idemproxy:", "idemproxy-entry:")
-			p.compose(t, "restart", "nginx")
-		},
-		deploy: []string{"app"},
 	},
 	"migration": {
 		compose: `services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"], depends_on: {migrate: {condition: service_completed_successfully}}},
@@ -121,19 +130,58 @@ var shapes = map[string]shape{
 	"Traefik": {
 		compose: traefikProject(`traefik.http.routers.shop.rule: "PathPrefix(`+"`/`"+`)"`, "shop"),
 		adopt: func(t *testing.T, p *project) {
-			p.merge(t, "services:\n  app: {labels: null}\n  idemproxy:\n    networks: [web, idemproxy]\n"+reference.block(t, "traefik.enable"))
+			p.replaceDefaultNetwork(t, "web: {}")
+			p.merge(t, "services:\n  app: {labels: null}\n  idemproxy:\n"+reference.block(t, "traefik.enable"))
 		},
 		deploy: []string{"app"},
+		neighbor: func(t *testing.T, _ shape) *project { // it has no proxy
+			staging := newUserProject(t, shape{compose: `{networks: {web: {name: web, external: true}},
+				services: {` + shopService + `, networks: [web], ports: ["127.0.0.1:8080:3000"]}}}`})
+			staging.up(t)
+			return staging
+		},
 	},
 	"Traefik with two routers": {
 		compose: traefikProject(twoRouters, "backend"),
 		adopt: func(t *testing.T, p *project) {
-			p.merge(t, `services: {app: {labels: null}, idemproxy: {networks: [web, idemproxy], labels: `+traefikLabels(twoRouters, "backend")+`}}`)
+			p.replaceDefaultNetwork(t, "web: {}")
+			p.merge(t, `services: {app: {labels: null}, idemproxy: {labels: `+traefikLabels(twoRouters, "backend")+`}}`)
 			added := find(t, reference.block(t, "traefik.enable"), `(?s) *traefik.docker.network.*`)
 			p.merge(t, "services:\n  idemproxy:\n    labels:\n"+strings.ReplaceAll(added, "shop", "backend"))
 		},
 		deploy: []string{"app"},
 	},
+}
+
+func pointNginxAtProxy(t *testing.T, p *project) {
+	p.merge(t, "services: {nginx: {"+find(t, read(t, root+"/docs/"+string(reference)), `networks: \[default, idemproxy-http]`)+"}}")
+	p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(reference.block(t, "resolver"), "$", "$$"))
+}
+
+func pointNginxAtEntry(t *testing.T, p *project) {
+	p.edit(t, "nginx.conf", `\$proxy \S+:`, "$$proxy idemproxy-entry:")
+	p.compose(t, "restart", "nginx")
+}
+
+// replaceDefaultNetwork does what step 1 asks of a service that lists its networks.
+func (p *project) replaceDefaultNetwork(t *testing.T, networks string) {
+	t.Helper()
+	for _, service := range []string{"app", "idemproxy"} {
+		p.merge(t, fmt.Sprintf("services: {%s: {networks: {default: null, %s}}}", service, networks))
+	}
+}
+
+// wantOwnPayments checks that each project's own application executes all of its payments.
+func wantOwnPayments(t *testing.T, projects ...*project) {
+	t.Helper()
+	for _, p := range projects {
+		result := traffic.Start(t, traffic.Options{URL: p.url, Provider: p.provider, SendOnce: true})
+		result.Await("more payments", func(r traffic.Result) bool { return r.Completed >= 100 })
+		keys := result.Stop().Keys
+		if strayed := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return p.provider.Charges(key) == 1 }); len(strayed) > 0 {
+			t.Errorf("%d of %d payments were not executed by their own project", len(strayed), len(keys))
+		}
+	}
 }
 
 const twoRouters = "traefik.http.routers.site.rule: 'PathPrefix(`/`)', traefik.http.routers.api.rule: 'PathPrefix(`/payments`)'"
@@ -217,7 +265,7 @@ func (p *project) addSecondInstance(t *testing.T, s shape) {
 	p.merge(t, guide.block(t, "idemproxy-entry"))
 	p.edit(t, "compose.yaml", ` *restart: true\n`, "")
 	if s.balance == nil {
-		p.merge(t, "services: {idemproxy-entry: null}")
+		p.merge(t, "{services: {idemproxy-entry: null}, networks: {idemproxy-entry: null}}")
 	} else {
 		check(t, os.CopyFS(filepath.Join(p.dir, "haproxy"), os.DirFS(root+"/deploy/docker/haproxy")))
 		s.balance(t, p)
@@ -267,6 +315,9 @@ func (p *project) isReplayed(t *testing.T) bool {
 
 func TestGuide(t *testing.T) {
 	parallel(t)
+	// Docker resolves a name on the first network that has it, in alphabetical order.
+	docker(t, "network", "create", "a-shared")
+	t.Cleanup(func() { docker(t, "network", "rm", "a-shared") })
 	for name, s := range shapes {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -284,7 +335,12 @@ func TestGuide(t *testing.T) {
 			s.adopt(t, p)
 			wantExit(t, p.follow(t, guide, "up -d --wait"), 0, ": ok (1 route)")
 			testenv.Eventually(t, "the guide's check passes", func() bool { return p.isReplayed(t) })
+			var neighbors []*project
+			if s.neighbor != nil {
+				neighbors = append(neighbors, s.neighbor(t, s))
+			}
 			p.wantReplaced(t, s.deploy...)
+			wantOwnPayments(t, p)
 			if s.check != nil {
 				s.check(t, p)
 			}
@@ -297,6 +353,7 @@ func TestGuide(t *testing.T) {
 			}
 			p.wantReplaced(t, s.deploy...)
 			p.testRedeployProxies(t)
+			wantOwnPayments(t, append(neighbors, p)...)
 		})
 	}
 }
@@ -309,18 +366,31 @@ func TestEditingRules(t *testing.T) {
 	p.movePort(t, "app", "idemproxy")
 	p.up(t)
 	p.holdKey(t)
-	if listed := run(t, p.follow(t, guide, "--state unknown")); !strings.Contains(listed, heldKey) {
+	if listed := run(t, p.follow(t, guide, "--failed")); !strings.Contains(listed, heldKey) {
 		t.Errorf("the list doesn't show the client's key:\n%s", listed)
 	}
 	validate := func() *exec.Cmd { return p.shell(find(t, guide.block(t, "--strict --check-store"), ".*validate.*")) }
+	awaitReload := func(result string) {
+		testenv.Eventually(t, "the last line of step 6 says "+result, func() bool {
+			out, _ := p.follow(t, guide, "--since 1m").Output() // grep fails until there is a line
+			lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+			return strings.Contains(lines[len(lines)-1], result)
+		})
+	}
 
 	p.flawless(t, func() {
 		p.edit(t, rules, `\z`, strings.ReplaceAll(guide.block(t, "ttl: 72h"), "/orders", "/payments"))
-		p.awaitProxyLog(t, "configuration reloaded")
+		awaitReload("configuration reloaded")
 		wantExit(t, validate(), 0, ": ok (2 routes)")
 
-		undo := p.edit(t, rules, "ttl: 72h", "scope_by_route: true")
-		p.awaitProxyLog(t, "configuration rejected")
+		// validate accepts this change, but a reload doesn't.
+		undo := p.edit(t, rules, "ttl: 72h", "fingerprint: {parts: [method, path]}")
+		awaitReload("configuration rejected")
+		undo()
+		awaitReload("configuration reloaded")
+
+		undo = p.edit(t, rules, "ttl: 72h", "scope_by_route: true")
+		awaitReload("configuration rejected")
 		wantExit(t, validate(), 2, "key settings changed")
 		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "key settings changed")
 		undo()
@@ -340,4 +410,10 @@ func TestEditingRules(t *testing.T) {
 		t.Error("the only proxy was not replaced")
 	}
 	p.retryHeldKey(t, "outcome_unknown")
+
+	export, answer, _ := strings.Cut(runbook.block(t, "docker compose exec"), "\n")
+	run(t, p.shell(strings.Replace(export, "--older-than 1h", "", 1)))
+	run(t, p.shell("sed '/,"+heldKey+",/s/,,,,$/,executed,,,/' failed.csv >checked.csv"))
+	wantExit(t, p.shell(answer), 0, "1 resolved")
+	p.retryHeldKey(t, "response_not_stored")
 }

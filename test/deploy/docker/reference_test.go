@@ -51,11 +51,6 @@ func (p *project) losesNothing(t *testing.T, event func(*traffic.Load)) {
 	}
 }
 
-func (p *project) awaitProxyLog(t *testing.T, text string) {
-	t.Helper()
-	testenv.Eventually(t, "the proxy logs "+text, func() bool { return strings.Contains(p.compose(t, "logs", "idemproxy"), text) })
-}
-
 // newFileStoreProject returns a project whose proxy has neither Redis nor a configuration file.
 func newFileStoreProject(t *testing.T) *project {
 	t.Helper()
@@ -81,7 +76,7 @@ func TestFileStoreAndVariables(t *testing.T) {
 		t.Error("want no unknown outcomes after up -d")
 	}
 	p.retryHeldKey(t, "outcome_unknown")
-	wantExit(t, p.follow(t, guide, "--state unknown"), 0, heldKey)
+	wantExit(t, p.follow(t, guide, "--failed"), 0, heldKey)
 }
 
 func TestProxyAndServiceInOneContainer(t *testing.T) {
@@ -91,8 +86,9 @@ func TestProxyAndServiceInOneContainer(t *testing.T) {
 	p.write(t, "Dockerfile", base+strings.Replace(reference.block(t, "ENTRYPOINT"), `"node", "server.js"`, `"/shop"`, 1))
 	run(t, exec.Command("cp", root+"/deploy/entrypoint/entrypoint.sh", p.dir))
 	docker(t, "build", "--tag", "shop:guarded", p.dir)
-	p.merge(t, strings.NewReplacer("  idemproxy:\n", "  app:\n", "http://app:", "http://127.0.0.1:").Replace(reference.block(t, "IDEMPROXY_STORE_TYPE: file")))
-	p.merge(t, `services: {idemproxy: null, app: {image: "shop:guarded", depends_on: null}}`)
+	settings := find(t, reference.block(t, "IDEMPROXY_STORE_TYPE: file"), `(?s)    image: .*`)
+	p.merge(t, "services:\n  app:\n"+strings.Replace(settings, "idemproxy-upstream", "127.0.0.1", 1))
+	p.merge(t, `services: {idemproxy: null, app: {image: "shop:guarded", networks: null, depends_on: null}}`)
 	p.up(t)
 	for _, command := range [][]string{{"up", "-d"}, {"up", "-d", "app"}, {"restart"}} {
 		if p.unknownAfter(t, command...) > 0 {
@@ -155,7 +151,8 @@ func TestMetricsAndStatusPage(t *testing.T) {
 
 	run(t, p.follow(t, reference, "/dev/urandom"))
 	p.merge(t, reference.block(t, "CONTROL_LISTEN: "))
-	p.write(t, "prometheus.yml", "global: {scrape_interval: 1s}\n"+reference.block(t, "scrape_configs"))
+	p.write(t, "prometheus.yml", "global: {scrape_interval: 1s}\n"+
+		strings.Replace(reference.block(t, "scrape_configs"), "shop-idemproxy-1", p.compose(t, "ps", "--format", "{{.Name}}", "idemproxy"), 1))
 	p.merge(t, `services:
   prometheus:
     image: prom/prometheus:v3.5.0
