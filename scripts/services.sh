@@ -50,6 +50,7 @@ requirements() {
 			caddy caddy
 			curl curl
 			h2load nghttp2-client
+			jq jq
 			lighttpd lighttpd
 			nghttpx nghttp2-proxy
 			node nodejs
