@@ -111,7 +111,8 @@ measure_coverage() {
 run_integration() {
 	build
 	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 \
-		@trpc/server@10.45.2 @trpc/client@10.45.2 @apollo/server@4.12.2 graphql@16.11.0 cloudevents@8.0.3 axios@1.12.2 axios-retry@4.5.0
+		@trpc/server@10.45.2 @trpc/client@10.45.2 @apollo/server@4.12.2 graphql@16.11.0 cloudevents@8.0.3 axios@1.12.2 axios-retry@4.5.0 \
+		jayson@4.2.0 pg@8.16.3
 	if traefik=$(scripts/conda-env.sh traefik=3.7.1); then PATH=$PATH:$traefik; fi # Debian has no package
 	go_test integration -p 1 "$@"
 	[ "$1" != ./test/integration ] || go_test integration -run PgBouncer ./internal/store/pgstore

@@ -231,7 +231,7 @@ func TestApplicationCrashesAreReconciled(t *testing.T) {
 	})
 }
 
-// With hold, an operator reaches the same result by following "Resolve many keys" in
+// With hold, an operator reaches the same result by following
 // docs/operations/unknown-outcomes.md. The operator knows only what the export and the application
 // report.
 func TestApplicationCrashesAreResolvedByRunbook(t *testing.T) {

@@ -89,6 +89,7 @@ var untested = []string{
 	"docs/guides/compose.md: sh untested: test/deploy/docker runs it on a Docker engine",
 	"docs/reference/deployment.md: sh untested: test/deploy/docker runs it on a Docker engine",
 	"docs/reference/deployment.md: nginx untested: test/deploy/docker runs it on a Docker engine",
+	"docs/guides/errors-in-200.md: sh untested: test/integration runs it after a real outage",
 	"docs/guides/kubernetes.md: sh untested: test/deploy/kube runs it on a cluster",
 	"docs/guides/exactly-once.md: sh untested: needs a service; make test SUITE=examples runs the script",
 	"docs/guides/reverse-proxies.md: apache untested: TestServerStatusStaysPrivate runs it",
