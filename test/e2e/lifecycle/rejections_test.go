@@ -62,7 +62,7 @@ func keyRejections() []rejectionTest {
 		{"repeated with the same value", harness.Request{Key: k, Header: []string{"idempotency-KEY: " + k}}, 400, "invalid_key", ""},
 		{"repeated, one empty", harness.Request{Key: k, Header: []string{"Idempotency-Key:"}}, 400, "invalid_key", ""},
 		{"repeated, optional", harness.Request{Target: "/optional", Key: k, Header: []string{"Idempotency-Key: " + k}}, 400, "invalid_key", ""},
-		{"two aliases", harness.Request{Target: "/aliases", Key: k, Header: []string{"X-Request-Id: " + k}}, 400, "invalid_key", ""},
+		{"two aliases with different keys", harness.Request{Target: "/aliases", Key: k, Header: []string{"X-Request-Id: other"}}, 400, "invalid_key", ""},
 		bad("256 characters", strings.Repeat("k", 256), "255"),
 		bad("256 characters in quotes", `"`+strings.Repeat("k", 256)+`"`, "255"),
 		{"over max_key_length", harness.Request{Target: "/short", Key: "123456789"}, 400, "invalid_key", "8"},

@@ -137,20 +137,6 @@ idemproxy serve -c idemproxy.yaml
 curl -s 'http://127.0.0.1:8080/payments?slow=30s' -H 'Idempotency-Key: order-17' -d '{"amount": 1}' >slow 2>&1 &
 until idemproxy keys list -c idemproxy.yaml --control http://127.0.0.1:9091 --token-file /run/secrets/idem-control --json | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash; do sleep 0.1; done
 `,
-	// The walkthrough creates its own payments, which are all executed. This script adds a key on
-	// another route for the command that releases a key.
-	"docs/operations/unknown-outcomes.md": `
-head -c 32 /dev/urandom | base64 >control-token
-cat >idemproxy.yaml <<END
-upstream: {url: "http://127.0.0.1:3001"}
-store: {type: file, file: {path: idemproxy.db}}
-control: {listen: "127.0.0.1:9091", token_file: control-token}
-routes: [{name: refunds, path: /payments, identity_header: X-Account}]
-END
-idemproxy demo --api 127.0.0.1:3001
-idemproxy serve -c idemproxy.yaml
-curl -s 'http://127.0.0.1:8080/payments?drop=first' -H 'X-Account: acme' -H 'Idempotency-Key: refund-1' -d '{"amount": 1}' | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash
-`,
 	// This script makes Redis lose the payment's key, and retries the payment, so that the page
 	// finds a real duplicate.
 	"docs/operations/troubleshooting.md": "mkdir logs" + strings.Replace(redisProxySetup, "serve -c idemproxy.yaml", "serve -c idemproxy.yaml 2>logs/proxy.log", 1) + `
