@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"bytes"
 	"compress/gzip"
 	"io"
 	"net/http"
@@ -51,7 +52,7 @@ func TestErrorIfCountsAs500(t *testing.T) {
 				req := harness.Request{Target: target, Key: harness.NewKey(), Body: harness.Unique("order")}
 				up.SetHandler(tc.handler)
 				first := p.Send(t, req).WantFresh(t, direct.Status)
-				if string(first.Body) != string(direct.Body) || first.Get("X-Should-Retry") != "" {
+				if !bytes.Equal(first.Body, direct.Body) || first.Get("X-Should-Retry") != "" {
 					t.Errorf("got\n%s\nwant the upstream's response\n%s", first, direct)
 				}
 				up.SetHandler(harness.Created)

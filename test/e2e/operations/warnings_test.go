@@ -228,7 +228,7 @@ func TestErrorInSuccessRaisesWarning(t *testing.T) {
 		warnings := func() float64 {
 			return p.Metric(t, `idemproxy_traffic_warnings_total{reason="error_in_success",route="default"}`)
 		}
-		// Only one body in each 100 ms is parsed, so each response is repeated for longer than that.
+		// Only one body in each 100 ms is parsed, so each response is repeated for longer.
 		wantSilence := func(h harness.Handler) {
 			t.Helper()
 			for range 3 {

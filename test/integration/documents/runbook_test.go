@@ -159,8 +159,8 @@ func TestRunbookReleasesNoRejection(t *testing.T) {
 	}
 }
 
-// TestRunbookPurgesFloodBySize follows the runbook after a flood whose responses have the same status
-// as the real ones.
+// TestRunbookPurgesFloodBySize follows the runbook after a flood whose responses have the same
+// status as the real ones.
 func TestRunbookPurgesFloodBySize(t *testing.T) {
 	t.Parallel()
 	testenv.RequireProgram(t, "jq")
