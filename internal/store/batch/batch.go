@@ -155,7 +155,8 @@ func (b *Batcher[T]) dispatch() {
 	startsEarly := urgent && !b.starting
 	due := wait <= 0 || startsEarly
 	if due && b.inFlight >= eager && b.allConnectionsBusy() {
-		due, wait = false, minInterval
+		// Nothing announces a new connection, so poll for one, but less often as a stall goes on.
+		due, wait = false, max(minInterval, now.Sub(b.lastStart)/8)
 	}
 	switch {
 	case due:

@@ -188,3 +188,24 @@ func TestSharedTimeout(t *testing.T) {
 		}
 	})
 }
+
+func TestStalledStoreIsRarelyPolled(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := &server{latency: time.Second}
+		b := batch.New(10, time.Minute, s.send)
+		var polls atomic.Int64
+		b.Connections = func() int {
+			polls.Add(1)
+			return 2
+		}
+		var calls sync.WaitGroup
+		for range 3 { // the third waits for a connection
+			calls.Go(func() { _ = b.Do(t.Context(), new(atomic.Int32)) })
+			synctest.Wait()
+		}
+		calls.Wait()
+		if n := polls.Load(); n > 100 {
+			t.Errorf("the connections were counted %d times in a stall of %v, want at most 100", n, s.latency)
+		}
+	})
+}
