@@ -131,9 +131,11 @@ func (s *Postgres) PgBouncerCommand(port, poolSize int) ([]string, error) {
 
 // Start starts a stopped server and waits until it accepts connections. The settings apply to this
 // run only. Start disables fsync for speed, so data survives Kill but not a power loss.
-func (s *Postgres) Start(settings ...string) error {
+func (s *Postgres) Start(settings ...string) error { return s.startUntil(s.Ping, settings...) }
+
+func (s *Postgres) startUntil(ready func() error, settings ...string) error {
 	defaults := []string{"unix_socket_directories=" + s.dir, "fsync=off", "full_page_writes=off", "shared_buffers=16MB", "max_connections=100"}
-	return s.start(s.Command(slices.Concat(defaults, settings)...), s.Ping)
+	return s.start(s.Command(slices.Concat(defaults, settings)...), ready)
 }
 
 // Kill simulates a crash. It does nothing if the server isn't running.
@@ -270,4 +272,13 @@ func (s *PostgresServer) scan(dest any, sql string, args []any) {
 	must(s.t, WithConn(s.URL(), func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, sql, args...).Scan(dest)
 	}))
+}
+
+// BeginRestart stops the server, and starts it in a recovery that never ends. The server then
+// rejects every login, as it does during any start.
+func (s *PostgresServer) BeginRestart() {
+	s.t.Helper()
+	s.Stop()
+	must(s.t, s.run("/bin/sh", "-c", "touch data/standby.signal"))
+	must(s.t, s.startUntil(Listens(s.Addr()), "hot_standby=off"))
 }
