@@ -32,6 +32,7 @@ func newFailClosed(x *exchange) storePolicy { return failClosed{x} }
 func (x failClosed) peek() dedup.Decision {
 	began := time.Now()
 	d := x.proxy.ledger.Peek(context.Background(), x.route.rule, x.operation)
+	x.waits.NoteRead(d.Err())
 	if d.Err() == nil {
 		x.operation.Saw(began)
 	}

@@ -53,6 +53,7 @@ type Waits struct {
 
 	storeFailed   bool // a store call has failed
 	isStoreWaiter bool // the request is one of the limited number that may wait for the store
+	hasRead       bool // the latest read of the key has succeeded
 
 	delay        backlog.Delay
 	turn         *backlog.Turn // nil unless the request is in the backlog or has its turn

@@ -150,11 +150,11 @@ func gotNoConnection(err error) bool {
 	return err == context.DeadlineExceeded || err == context.Canceled
 }
 
-// isTransient reports whether an immediate retry may succeed: the connection broke, or the server
-// is loading, failing over, or resharding.
+// isTransient reports whether an immediate retry may succeed: the connection broke, or another
+// server may have the key. A server that is loading or has lost its peers needs far longer.
 func isTransient(err error) bool {
 	if reply := serverReply(err); reply != "" {
-		return hasCode(reply, "READONLY", "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "ASK")
+		return hasCode(reply, "READONLY", "TRYAGAIN", "MOVED", "ASK")
 	}
 	if dialFailed(err) {
 		return false
