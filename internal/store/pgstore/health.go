@@ -94,6 +94,7 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 // checkServer returns warnings about server settings that can cause lost or duplicate claims, and
 // an advisory one if the table lacks its optional index.
 func (s *Store) checkServer(ctx context.Context) (warnings []driver.Warning) {
+	s.findHost(ctx)
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	fsync, bidirectional, unindexed := true, false, false

@@ -6,6 +6,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -161,4 +162,23 @@ func TestClusterLostReply(t *testing.T) {
 	if err := tryClaim(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 1 {
 		t.Fatalf("got %v and %d lost replies, want an error without ErrNotApplied and 1 lost reply", err, shim.Lost())
 	}
+}
+
+// go-redis tries the seed nodes in random order, so each store may begin with the hung one.
+func TestHungSeedNode(t *testing.T) {
+	t.Parallel()
+	nodes, c := startCluster(t)
+	hung := testenv.StartShim(t, nodes[0].Addr())
+	hung.Pause()
+	c.Addresses = []string{hung.Addr(), nodes[1].Addr()}
+	var stores sync.WaitGroup
+	for range 16 {
+		s := open(t, c, prefix, 4*time.Second) // less than connect_timeout
+		stores.Go(func() {
+			if err := tryClaim(t.Context(), s); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	stores.Wait()
 }

@@ -74,3 +74,17 @@ func TestDistantClusterPassesCheck(t *testing.T) {
 		return err == nil
 	})
 }
+
+// The TLS handshake and the login together take longer than the store's timeout.
+func TestDistantSentinelWithTLS(t *testing.T) {
+	t.Parallel()
+	const roundTrip = 250 * time.Millisecond
+	ca, key := writeCertificate(t, t.TempDir())
+	sentinel := testenv.StartSentinel(t, "m", testenv.StartRedis(t))
+	shim := testenv.StartShim(t, startTLSProxy(t, sentinel.Addr(), ca, key))
+	shim.DelayReplies(roundTrip)
+	c := redisstore.Config{Addresses: []string{shim.Addr()}, MasterName: "m"}
+	c.TLS, c.Sentinel.TLS = redisstore.TLSConfig{Enabled: new(false), CAFile: ca}, new(true)
+	s := open(t, c, prefix, roundTrip*3/2)
+	testenv.Eventually(t, "a claim succeeds", func() bool { return tryClaim(t.Context(), s) == nil })
+}

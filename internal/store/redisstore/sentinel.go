@@ -8,9 +8,18 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
+// sentinelLoginTimeout returns how much of the time for connecting to the master a login to one
+// Sentinel may take. go-redis can wait for a hung Sentinel three times in one dial: it queries the
+// one in use twice, and then waits for all of them. A short connect_timeout is not divided further,
+// because a distant Sentinel needs about a second for TLS and the login.
+func sentinelLoginTimeout(connectTimeout time.Duration) time.Duration {
+	return max(connectTimeout/4, min(connectTimeout, time.Second))
+}
+
 // newFailoverClient returns a client that discovers the master through Sentinels.
 func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *redis.Client {
 	failover := opts.Failover()
+	loginTimeout := sentinelLoginTimeout(opts.DialTimeout)
 	// go-redis uses the same Dialer for Sentinels and the master, so the Dialer cannot tell which
 	// credentials to use. Connections to the master are authenticated by masterHook. All other
 	// connections authenticate with the Sentinel credentials on first use.
@@ -22,7 +31,7 @@ func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *
 		if err != nil {
 			return nil, err
 		}
-		return &sentinelConn{Conn: conn, addr: addr, dialer: sentinels, timeout: opts.DialTimeout}, nil
+		return &sentinelConn{Conn: conn, addr: addr, dialer: sentinels, timeout: loginTimeout}, nil
 	}
 	// otherwise, connections would be dialed before masterHook is installed
 	failover.MinIdleConns = 0
