@@ -1,10 +1,12 @@
 # yaml-language-server: $schema=../../internal/config/schema.json
 # Behaves like the idempotent() middleware of actor-ts, whose options the comments name.
-# docs/guides/replacing-middleware.md explains how to switch. There are two differences:
+# docs/guides/replacing-middleware.md explains how to switch. There are three differences:
 #
 # - In actor-ts, a handler that throws releases the key. The proxy sees only a 500, and records it. If
 #   your service never acts before it throws, you can set release_statuses: [500].
 # - A full InMemoryCache evicts keys, whereas a full idemproxy store rejects new ones.
+# - actor-ts's error for an invalid key names the length limit or the index of the offending
+#   character. The proxy's simple errors omit both.
 #
 #   UPSTREAM_URL  the upstream    REDIS_URL  a dedicated Redis with maxmemory-policy noeviction
 
