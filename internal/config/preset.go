@@ -21,7 +21,7 @@ func (d *decoder) applyPreset(route *policy.Rule, prefix string) {
 		for _, p := range section.pairs {
 			name := join(path, p.key)
 			field := fieldAt(route, name)
-			if _, own := d.origins[prefix+name]; field.Kind() == reflect.Struct {
+			if _, own := d.origins[prefix+name]; field.Kind() == reflect.Struct && !isScalar(field.Type()) {
 				apply(p.value, name)
 			} else if !own && !d.failed[prefix+name] {
 				d.decode(p.value, field, prefix+name)

@@ -71,9 +71,13 @@ func isScalar(t reflect.Type) bool {
 	if t.Kind() == reflect.Pointer {
 		return isScalar(t.Elem())
 	}
-	text := reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
 	composite := t.Kind() == reflect.Struct || t.Kind() == reflect.Slice || t.Kind() == reflect.Map
-	return text || !composite
+	return isText(t) || !composite
+}
+
+// isText reports whether values of type t decode themselves from text.
+func isText(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
 }
 
 // mayBeEmpty reports whether a key of type t needs no value, because t is a section or a list of

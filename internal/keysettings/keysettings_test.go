@@ -1,6 +1,7 @@
 package keysettings
 
 import (
+	"encoding"
 	"encoding/json"
 	"reflect"
 	"strings"
@@ -113,7 +114,7 @@ func TestHistories(t *testing.T) {
 
 // mutate changes each string, boolean, and list of strings in v in turn, and calls check.
 func mutate(v reflect.Value, check func()) {
-	if v.Kind() == reflect.Struct {
+	if _, isText := v.Addr().Interface().(encoding.TextUnmarshaler); v.Kind() == reflect.Struct && !isText {
 		for i := range v.NumField() {
 			mutate(v.Field(i), check)
 		}

@@ -1,6 +1,7 @@
 package policy_test
 
 import (
+	"encoding"
 	"reflect"
 	"strings"
 	"testing"
@@ -221,6 +222,8 @@ func settingsOf(r *policy.Rule) map[string]reflect.Value {
 	var walk func(reflect.Value, string)
 	walk = func(v reflect.Value, path string) {
 		switch {
+		case isText(v.Type()), v.Kind() == reflect.Slice && isText(v.Type().Elem()):
+			fields[path] = v
 		case v.Kind() == reflect.Struct && v.Type() != reflect.TypeFor[selector.Selector]():
 			for i := range v.NumField() {
 				name, _, _ := strings.Cut(v.Type().Field(i).Tag.Get("yaml"), ",")
@@ -239,4 +242,9 @@ func settingsOf(r *policy.Rule) map[string]reflect.Value {
 	}
 	walk(reflect.ValueOf(r).Elem(), "")
 	return fields
+}
+
+// isText reports whether t decodes itself from text, and is therefore one value.
+func isText(t reflect.Type) bool {
+	return reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
 }
