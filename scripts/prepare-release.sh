@@ -16,7 +16,7 @@ fail() { echo "prepare-release: $*" >&2; exit 2; }
 # edit PROGRAM PATHSPEC... runs a Perl program on the whole text of each tracked file. The program can use the
 # exported variables below. This script and the files saved from earlier versions are never edited.
 edit() {
-	git grep --no-color -Ilz '' -- "${@:2}" :!scripts/prepare-release.sh ':!*/testdata/[0-9].*' ':!*/previous-schema.json' |
+	git grep --no-color -Ilz '' -- "${@:2}" :!scripts/prepare-release.sh ':!*/testdata/[0-9].*' |
 		xargs -0 perl -0777 -i -MEnv=module,image,version,old_module,old_image,old_version,today -pe "$1"
 }
 

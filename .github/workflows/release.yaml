@@ -59,8 +59,13 @@ jobs:
         run: |
           source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
           repository=ghcr.io/${GITHUB_REPOSITORY,,}
+          notes=$(scripts/release-notes.sh "$source")
           gh release create "$GITHUB_REF_NAME" dist/release/* --verify-tag --prerelease="$PRERELEASE" --notes-file - <<END
-          Read the [changelog]($source/CHANGELOG.md) before you upgrade. To install and verify this release, see the [installation guide]($source/docs/installation.md).
+          $notes
+
+          ### Install
+
+          To install and verify this release, see the [installation guide]($source/docs/installation.md).
 
           - Image: \`$repository:${GITHUB_REF_NAME#v}\`
           - Helm chart: \`oci://$repository/charts/idemproxy\`

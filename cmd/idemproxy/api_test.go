@@ -23,7 +23,6 @@ import (
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/proxy/problem"
 	"idemproxy/internal/store/redisstore"
-	"idemproxy/test/support/changelog"
 )
 
 const apiFile = "api/v1.txt"
@@ -31,7 +30,11 @@ const apiFile = "api/v1.txt"
 // TestAPI checks that the program has exactly the names and defaults that api/v1.txt lists.
 func TestAPI(t *testing.T) {
 	listed, current := listedFeatures(t), features{}
-	current.addSettings(changelog.ParseSchema(t, config.Schema()), "")
+	var settings schema
+	if err := json.Unmarshal(config.Schema(), &settings); err != nil {
+		t.Fatal(err)
+	}
+	current.addSettings(&settings, "")
 	current.add("computed-default unknown_ttl = %v", new(policy.DefaultRule()).EffectiveUnknownTTL())
 	current.add("computed-default max_buffered_bytes with GOMEMLIMIT=384MiB = %d, at most %d", budget.Limit(384<<20).Default(), budget.Limit(1<<40).Default())
 	current.add("computed-default store.redis.url = %s", redisstore.DefaultURL)
@@ -89,8 +92,17 @@ func listedFeatures(t *testing.T) features {
 	return listed
 }
 
+// A schema is the part of a JSON Schema that names settings and their values.
+type schema struct {
+	Default    any
+	Enum       []any
+	AnyOf      []*schema
+	Items      *schema
+	Properties map[string]*schema
+}
+
 // addSettings adds the settings below path. TestSchema keeps the schema equal to the program.
-func (f features) addSettings(s *changelog.Schema, path string) {
+func (f features) addSettings(s *schema, path string) {
 	for name, property := range s.Properties {
 		f.addSettings(property, strings.TrimPrefix(path+"."+name, "."))
 	}

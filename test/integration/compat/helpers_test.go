@@ -3,6 +3,7 @@ package compat
 import (
 	"fmt"
 	"net/http"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -168,4 +169,10 @@ func resolveOnlyUnknown(t *testing.T, p *harness.ControlledProxy, verdict string
 func wantOK(t *testing.T, res *harness.Response) {
 	t.Helper()
 	harness.DecodeControl[harness.Object](t, res, 200, "")
+}
+
+func command(binary string, args ...string) *exec.Cmd {
+	cmd := harness.Command(args...)
+	cmd.Path = binary
+	return cmd
 }

@@ -1,5 +1,5 @@
-// Package compat tests that this version and 0.9.0 can share a store, that each reads all of the
-// other's keys, and that CHANGELOG.md lists the combinations of settings in which they differ.
+// Package compat tests that this version and 0.9.0 can share a store, and that each reads all of
+// the other's keys.
 //
 // Run the tests with `make test SUITE=compat`, which builds 0.9.0 from the git history and passes
 // its path in TEST_OLD_PROGRAM.

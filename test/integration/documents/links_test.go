@@ -11,14 +11,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"idemproxy/test/support/changelog"
 )
 
 // referenceRE captures a path under docs or a README under test, with its optional anchor. The
 // first alternative consumes the prefix that scripts/prepare-release.sh adds to such a path, and
 // the second one consumes other URLs, whose paths belong to other sites.
 var referenceRE = regexp.MustCompile(`https://github\.com/[\w.-]+/[\w.-]+/blob/v\d[^/]*/|https?://[^\s)"]+|((?:docs/[\w/-]+\.(?:md|png|svg)|\btest/(?:\w+/)?README\.md)(?:#[\w-]+)?)`)
+
+// savedRE matches the files that were saved from a version.
+var savedRE = regexp.MustCompile(`/testdata/\d+\.`)
 
 // TestLinks verifies that references to the documentation point to existing files and headings.
 func TestLinks(t *testing.T) {
@@ -41,8 +42,8 @@ func TestLinks(t *testing.T) {
 			t.Skipf("not a git checkout: %v", err)
 		}
 		for name := range strings.SplitSeq(string(tracked), "\x00") {
-			if name == "test/support/changelog/testdata/previous-schema.json" || strings.Contains(name, "/testdata/"+changelog.PreviousVersion+"/") {
-				continue // names the pages of the previous version
+			if savedRE.MatchString(name) {
+				continue // names the pages of an earlier version
 			}
 			content, err := os.ReadFile(filepath.Join(root, name))
 			if err != nil || bytes.IndexByte(content, 0) >= 0 || !bytes.Contains(content, []byte("docs/")) && !bytes.Contains(content, []byte("README")) {
