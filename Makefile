@@ -12,7 +12,7 @@ ARGS  :=
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # several targets write bin/idemproxy
-.PHONY: help run build install image test lint fmt generate chaos fuzz clients bench fault-table dist release clean
+.PHONY: help run build install image test lint vulncheck fmt generate chaos fuzz clients bench fault-table dist release clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -52,6 +52,10 @@ test: ## run the quick tests, in two to three minutes, or SUITE=NAME (see CONTRI
 
 lint: ## run every static check (the first run takes minutes)
 	@scripts/services.sh promtool scripts/lint.sh
+
+vulncheck: ## look for known vulnerabilities in the code that the program calls
+	scripts/vulndb.sh
+	go tool -modfile=tools/go.mod govulncheck -db "file://$(CURDIR)/.cache/vulndb" ./...
 
 fmt: ## format the Go code
 	go tool -modfile=tools/go.mod gofumpt -w .

@@ -23,8 +23,6 @@ linters() { tool golangci-lint run && (cd test/deploy && tool golangci-lint run)
 
 vet_for() { CGO_ENABLED=0 GOOS=$1 GOARCH=$2 go vet -gcflags 'all=-N -l -dwarf=false' ./cmd/... ./internal/...; }
 
-vulnerabilities() { scripts/vulndb.sh && tool govulncheck -db "file://$PWD/.cache/vulndb" ./...; }
-
 # optional PROGRAM ARGUMENT... runs a program that tools/go.mod does not provide. Like a test, the check is
 # skipped if the program is missing, unless CI=true.
 optional() {
@@ -43,7 +41,6 @@ check gofumpt formatted
 check golangci-lint linters
 check 'go vet for 32 bits' vet_for linux 386
 check 'go vet for macOS' vet_for darwin arm64
-check govulncheck vulnerabilities
 check 'alerts and dashboard queries' optional promtool check rules --lint-fatal deploy/prometheus/rules.yaml internal/metrics/testdata/dashboard_queries.yaml
 check 'tests of the alerts' optional promtool test rules deploy/prometheus/rules_test.yaml
 check 'GitHub workflows' optional actionlint .github/workflows/*.yaml
