@@ -154,7 +154,7 @@ func readColumns(in *csv.Reader) ([]string, error) {
 	}
 	for _, name := range requiredColumns {
 		if !slices.Contains(columns, name) {
-			return nil, fmt.Errorf("line 1: the column %s is missing; start from the output of `idemproxy keys list --csv`, and save it as UTF-8 CSV", name)
+			return nil, fmt.Errorf("line 1: the column %s is missing; start from the output of `idemproxy keys list --failed --csv`, and save it as UTF-8 CSV", name)
 		}
 	}
 	return columns, nil

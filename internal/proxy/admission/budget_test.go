@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -121,11 +120,12 @@ func TestReadBeforeClaimDoesNotEndSharing(t *testing.T) {
 	})
 }
 
-// Sharing after fewer failures would delay these requests for seconds.
+// If the retries were shared after each failure, many of these requests would run out of time.
 func TestFlakyStoreFailsNoRequest(t *testing.T) {
 	runWithManySlots(t, func(f *fixture) {
+		var retries atomic.Int64
 		_, gaveUp := f.sendBurst("a", func(_ *Waits, n int) dedup.Decision {
-			if n == 0 || n < 4 && rand.N(2) == 0 {
+			if n == 0 || retries.Add(1)%2 == 0 {
 				return failed()
 			}
 			return granted()

@@ -164,7 +164,7 @@ func TestFactsBeforeGuesses(t *testing.T) {
 	b := open(t, p.control, "/#token="+token, "")
 	b.waitRows(200)
 	b.waitText("#summary > :first-child", "200")
-	b.waitText("#unknown", "keys list --csv")
+	b.waitText("#unknown", "keys list --failed --csv")
 	b.until("document.querySelector('#warnings').children.length === 3")
 	for name, size := range map[string][2]int64{"phone": {375, 667}, "laptop": {1366, 768}} {
 		b.resize(size[0], size[1])

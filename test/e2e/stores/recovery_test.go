@@ -54,8 +54,8 @@ func TestLoadingRedisGetsFewCalls(t *testing.T) {
 	up.WantExecutions(t, len(payments))
 }
 
-// The waiting requests have used up their retries when the switchover ends. The next request still
-// has a connection to the old master, and must try a new one before it passes through.
+// When the switchover ends, the next request still has a connection to the old master. However many
+// calls have just failed, it must try a new connection before it passes through.
 func TestPassThroughRouteStaysGuardedInSwitchover(t *testing.T) {
 	t.Parallel()
 	old := testenv.StartRedis(t)
