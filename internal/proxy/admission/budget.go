@@ -9,27 +9,33 @@ const (
 	// maxFailedRetries is how many retries must fail in a row before they are shared. With fewer,
 	// requests would wait for seconds for a store that fails only some calls.
 	maxFailedRetries = 10
+	// minFailingTime is how long no retry must have succeeded. Many waiting requests fail
+	// maxFailedRetries times within milliseconds, and would then miss most of the moments in which
+	// a flapping store works.
+	minFailingTime = time.Second
 	// sharedRetryInterval is the time between two shared retries.
 	sharedRetryInterval = 100 * time.Millisecond
 )
 
 // A retryBudget keeps the load on a failing shard from growing with the number of requests that
-// wait for it. Once maxFailedRetries have failed in a row, it allows one retry per
-// sharedRetryInterval until it is reset. It doesn't apply to a request's first attempt.
+// wait for it. While retries keep failing, it allows one per sharedRetryInterval. It doesn't apply
+// to a request's first attempt.
 type retryBudget struct {
-	mu       sync.Mutex
-	failures int
-	latest   time.Time // when the latest retry was allowed
+	mu          sync.Mutex
+	failures    int       // in a row
+	allowedAt   time.Time // of the latest retry
+	succeededAt time.Time
 }
 
 // allow reports whether a request may retry now.
 func (b *retryBudget) allow() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.failures >= maxFailedRetries && time.Since(b.latest) < sharedRetryInterval {
+	isShared := b.failures >= maxFailedRetries && time.Since(b.succeededAt) >= minFailingTime
+	if isShared && time.Since(b.allowedAt) < sharedRetryInterval {
 		return false
 	}
-	b.latest = time.Now()
+	b.allowedAt = time.Now()
 	return true
 }
 
@@ -39,6 +45,6 @@ func (b *retryBudget) record(succeeded bool) {
 	defer b.mu.Unlock()
 	b.failures++
 	if succeeded {
-		b.failures = 0
+		b.failures, b.succeededAt = 0, time.Now()
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"idemproxy/internal/dedup"
@@ -104,34 +105,38 @@ func TestEachRequestReadsItsKeyOnce(t *testing.T) {
 	})
 }
 
-func TestReadBeforeClaimDoesNotEndSharing(t *testing.T) {
+func TestReadsDoNotEndSharing(t *testing.T) {
 	run(t, func(f *fixture) {
 		w := f.arrive("a")
 		w.NoteRead(nil)
+		w.AwaitStore(time.Hour)
 		for range maxFailedRetries {
-			w.AwaitStore(time.Hour)
-			w.CallStore(nil, func() (dedup.Decision, Obstacle) { return dedup.Decision{}, Backlog })
+			if !w.shard().claims.allow() {
+				t.Fatal("retries are shared after only a few failures")
+			}
 			w.CallStore(nil, func() (dedup.Decision, Obstacle) { return w.Claim(failed), None })
+			w.CallStore(nil, func() (dedup.Decision, Obstacle) { return dedup.Decision{}, Backlog })
+			w.CallStore(nil, func() (dedup.Decision, Obstacle) { return dedup.Decision{Replay: new(dedup.Replay)}, None })
 		}
-		w.shard().claims.allow()
 		if w.shard().claims.allow() {
 			t.Error("two retries were allowed together, although every claim has failed")
 		}
 	})
 }
 
-// If the retries were shared after each failure, many of these requests would run out of time.
-func TestFlakyStoreFailsNoRequest(t *testing.T) {
-	runWithManySlots(t, func(f *fixture) {
-		var retries atomic.Int64
-		_, gaveUp := f.sendBurst("a", func(_ *Waits, n int) dedup.Decision {
-			if n == 0 || retries.Add(1)%2 == 0 {
-				return failed()
+func TestRetriesAreNotSharedSoonAfterSuccess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var b retryBudget
+		b.record(true)
+		for range 10 * maxFailedRetries {
+			if !b.allow() {
+				t.Fatal("a retry was denied, although the store has just worked")
 			}
-			return granted()
-		})
-		if gaveUp > 0 {
-			t.Errorf("%d requests gave up", gaveUp)
+			b.record(false)
+		}
+		time.Sleep(minFailingTime)
+		if first, second := b.allow(), b.allow(); !first || second {
+			t.Errorf("two concurrent retries got %t and %t, want only the first to be allowed", first, second)
 		}
 	})
 }

@@ -67,10 +67,6 @@ func (h *batchHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
 	return func(ctx context.Context, cmd redis.Cmder) error {
 		script, ok := cmd.(onceCmd)
 		switch {
-		case !ok && cmd.FullName() == "cluster slots":
-			ctx, cancel := context.WithTimeout(ctx, slotsTimeout(ctx, h.client))
-			defer cancel()
-			return next(ctx, cmd)
 		case !ok:
 			return next(ctx, cmd)
 		case !isLarge(cmd):

@@ -35,16 +35,6 @@ func (s *Store) switchToCluster() {
 	time.AfterFunc(2*s.timeout.Duration, func() { _ = single.Close() })
 }
 
-// slotsTimeout returns how long one node may take to provide the slot map. go-redis queries the
-// nodes one after another, so a hung node must leave time for the next. A connection that is merely
-// slow is completed in the background, and serves a later query.
-func slotsTimeout(ctx context.Context, node *redis.Client) time.Duration {
-	if deadline, ok := ctx.Deadline(); ok {
-		return time.Until(deadline) / 2
-	}
-	return node.Options().ReadTimeout
-}
-
 // soleMaster stands for the master's address in List cursors when the store does not use a Cluster.
 const soleMaster = "-"
 
