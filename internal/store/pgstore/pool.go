@@ -68,7 +68,7 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 	// Only transact prepares statements, because it knows whether a pooler is in the way.
 	pool.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
 	pool.ConnConfig.StatementCacheCapacity, pool.ConnConfig.DescriptionCacheCapacity = 0, 0
-	multiHost := countHosts(pool.ConnConfig) > 1
+	multiHost := isMultiHost(pool.ConnConfig)
 	if multiHost && pool.ConnConfig.ValidateConnect == nil {
 		pool.ConnConfig.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
 	}
@@ -88,24 +88,21 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 	return pgxpool.NewWithConfig(context.Background(), pool)
 }
 
-// countHosts returns the number of servers that the URL lists.
-func countHosts(c *pgx.ConnConfig) int {
-	hosts := map[string]bool{fmt.Sprint(c.Host, ":", c.Port): true}
-	for _, f := range c.Fallbacks { // these also repeat each host with and without TLS
-		hosts[fmt.Sprint(f.Host, ":", f.Port)] = true
-	}
-	return len(hosts)
+// isMultiHost reports whether the URL lists several servers.
+func isMultiHost(c *pgx.ConnConfig) bool {
+	return slices.ContainsFunc(c.Fallbacks, func(f *pgconn.FallbackConfig) bool {
+		return f.Host != c.Host || f.Port != c.Port
+	})
 }
 
 // findHost waits for a first connection if the URL lists several hosts. Passing a hung host takes
-// longer than a call may wait, so the checks at startup would otherwise fail.
+// longer than a call may wait, so the checks at startup would otherwise fail. It allows for only
+// one such host, because the proxy doesn't listen yet.
 func (s *Store) findHost(ctx context.Context) {
-	c := s.pool.Config().ConnConfig
-	others := countHosts(c) - 1
-	if others == 0 || s.openConns() > 0 {
+	if !isMultiHost(s.pool.Config().ConnConfig) || s.openConns() > 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(others)*c.ConnectTimeout+s.timeout)
+	ctx, cancel := context.WithTimeout(ctx, hostTimeout+s.timeout/2)
 	defer cancel()
 	if conn, err := s.pool.Acquire(ctx); err == nil { // the next call reports any error
 		conn.Release()

@@ -88,7 +88,7 @@ func (s *Store) CheckReadOnly(ctx context.Context) ([]driver.Warning, error) {
 }
 
 func (s *Store) checkWith(ctx context.Context, probe func(context.Context, driver.ID) error) ([]driver.Warning, error) {
-	discovery, cancel := context.WithTimeout(ctx, 2*s.timeout.Duration)
+	discovery, cancel := context.WithTimeout(ctx, s.discoveryTimeout)
 	defer cancel()
 	masters, err := s.masters(discovery)
 	if err != nil {

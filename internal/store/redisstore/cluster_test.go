@@ -173,9 +173,9 @@ func TestHungSeedNode(t *testing.T) {
 	c.Addresses = []string{hung.Addr(), nodes[1].Addr()}
 	var stores sync.WaitGroup
 	for range 16 {
-		s := open(t, c, prefix, 4*time.Second) // less than connect_timeout
+		s := open(t, c, prefix, 2*time.Second) // the default
 		stores.Go(func() {
-			if err := tryClaim(t.Context(), s); err != nil {
+			if _, err := s.Check(t.Context()); err != nil {
 				t.Error(err)
 			}
 		})

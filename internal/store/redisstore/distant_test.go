@@ -75,15 +75,15 @@ func TestDistantClusterPassesCheck(t *testing.T) {
 	})
 }
 
-// The TLS handshake and the login together take longer than the store's timeout.
+// The TLS handshake and the login together take as long as would mark a nearby Sentinel as hung.
 func TestDistantSentinelWithTLS(t *testing.T) {
 	t.Parallel()
-	const roundTrip = 250 * time.Millisecond
+	const roundTrip = 700 * time.Millisecond
 	ca, key := writeCertificate(t, t.TempDir())
 	sentinel := testenv.StartSentinel(t, "m", testenv.StartRedis(t))
 	shim := testenv.StartShim(t, startTLSProxy(t, sentinel.Addr(), ca, key))
 	shim.DelayReplies(roundTrip)
-	c := redisstore.Config{Addresses: []string{shim.Addr()}, MasterName: "m"}
+	c := redisstore.Config{Addresses: []string{shim.Addr()}, MasterName: "m", ConnectTimeout: 4 * time.Second}
 	c.TLS, c.Sentinel.TLS = redisstore.TLSConfig{Enabled: new(false), CAFile: ca}, new(true)
 	s := open(t, c, prefix, roundTrip*3/2)
 	testenv.Eventually(t, "a claim succeeds", func() bool { return tryClaim(t.Context(), s) == nil })

@@ -29,6 +29,7 @@ type Store struct {
 	swap, get          *script
 	keyPrefix          string
 	timeout            batch.Timeout
+	discoveryTimeout   time.Duration // how long Check may take to find the masters
 	waitReplicas       int
 	requireNoeviction  bool
 	declaredNoeviction bool // true if Config.EvictionPolicy is "noeviction"
@@ -56,6 +57,11 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 		keyPrefix: keyPrefix, indexKey: keyPrefix + string(indexID), timeout: batch.Timeout{Duration: timeout},
 		waitReplicas: c.WaitReplicas, requireNoeviction: c.RequireNoeviction,
 		declaredNoeviction: c.EvictionPolicy == noeviction, observed: observations{masters: map[string]masterInfo{}},
+	}
+	s.discoveryTimeout = 2 * timeout
+	if len(c.Addresses) > 1 && c.MasterName == "" {
+		// go-redis tries a Cluster's seed nodes in turn, and leaves a hung one when its dial fails.
+		s.discoveryTimeout += defaultConnectTimeout
 	}
 	s.mu.Lock() // the client starts connecting immediately and may call switchToCluster
 	defer s.mu.Unlock()
