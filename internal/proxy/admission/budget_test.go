@@ -105,6 +105,27 @@ func TestEachRequestReadsItsKeyOnce(t *testing.T) {
 	})
 }
 
+// Each claim that a read-only Redis rejects costs three connections.
+func TestFirstReadDoesNotEarnClaim(t *testing.T) {
+	runWithManySlots(t, func(f *fixture) {
+		var claims atomic.Int64
+		f.sendBurst("a", func(w *Waits, n int) dedup.Decision {
+			if n > 0 {
+				w.NoteRead(nil)
+				if err := w.TryTurnWhileClaimsFail(); err != nil {
+					return dedup.StoreFailure(err)
+				}
+			}
+			claims.Add(1)
+			return w.Claim(failed)
+		})
+		shared := claims.Load() - waiters
+		if most := int64(maxFailedRetries + f.OutageTimeout/sharedRetryInterval); shared > most {
+			t.Errorf("%d claims were retried, want at most %d", shared, most)
+		}
+	})
+}
+
 func TestReadsDoNotEndSharing(t *testing.T) {
 	run(t, func(f *fixture) {
 		w := f.arrive("a")

@@ -65,6 +65,7 @@ type round struct {
 	began       time.Time     // the end of the latest wait, or else the request's arrival
 	skipsProbe  bool          // the request has just waited for a probe, so it skips the next
 	isTrial     bool          // the request may test a host that is down; see package outage
+	isFirstRead bool          // the shard's budget for reads has allowed the round; see AwaitStore
 	claimLateBy time.Duration // positive if the claim was late; see Waits.Claim
 }
 
