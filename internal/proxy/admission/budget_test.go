@@ -126,7 +126,7 @@ func TestFirstReadDoesNotEarnClaim(t *testing.T) {
 	})
 }
 
-func TestReadsDoNotEndSharing(t *testing.T) {
+func TestWhatEndsSharing(t *testing.T) {
 	run(t, func(f *fixture) {
 		w := f.arrive("a")
 		w.NoteRead(nil)
@@ -137,10 +137,13 @@ func TestReadsDoNotEndSharing(t *testing.T) {
 			}
 			w.CallStore(nil, func() (dedup.Decision, Obstacle) { return w.Claim(failed), None })
 			w.CallStore(nil, func() (dedup.Decision, Obstacle) { return dedup.Decision{}, Backlog })
-			w.CallStore(nil, func() (dedup.Decision, Obstacle) { return dedup.Decision{Replay: new(dedup.Replay)}, None })
 		}
 		if w.shard().claims.allow() {
 			t.Error("two retries were allowed together, although every claim has failed")
+		}
+		w.CallStore(nil, func() (dedup.Decision, Obstacle) { return dedup.Decision{Replay: new(dedup.Replay)}, None })
+		if !w.shard().claims.allow() {
+			t.Error("retries are still shared after one has got a replay")
 		}
 	})
 }
