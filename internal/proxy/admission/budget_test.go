@@ -4,7 +4,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"idemproxy/internal/dedup"
@@ -149,7 +148,7 @@ func TestWhatEndsSharing(t *testing.T) {
 }
 
 func TestRetriesAreNotSharedSoonAfterSuccess(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	run(t, func(*fixture) {
 		var b retryBudget
 		b.record(true)
 		for range 10 * maxFailedRetries {
