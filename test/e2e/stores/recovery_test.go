@@ -42,7 +42,7 @@ func TestLoadingRedisGetsFewCalls(t *testing.T) {
 	pending := sendConcurrently(p, payments)
 	p.AwaitWaitingFor(t, "store", float64(len(payments)))
 	time.Sleep(2 * time.Second) // time for several retries of each request
-	// A request's first attempt reads or claims its key, and a claim that was in doubt is rolled back.
+	// Each request makes a first attempt, and may have to roll back a claim that was in doubt.
 	if got, most := rejected(), 2*len(payments)+sharedRetries(began); got == 0 || got > most {
 		t.Errorf("Redis rejected %d calls, want 1 to %d", got, most)
 	}
