@@ -67,7 +67,7 @@ func TestReplayedErrorAndMissingReference(t *testing.T) {
 	b.waitText("#summary-unknown", "nothing to resolve")
 	p.mustSend(t, 500, "/pay", "error-1", "{}")
 	p.mustSend(t, 500, "/pay", "error-1", "{}")
-	b.waitText("#summary-unknown", "5xx")
+	b.waitText("#summary-unknown", "retries got recorded errors")
 	b.screenshot("replayed-error")
 }
 
