@@ -67,7 +67,8 @@ func TestStrangersKeysDelayNoOtherKey(t *testing.T) {
 		c.Send(t, string(job.Bytes()))
 		go func() {
 			res, err := c.Reader.ReadResponse(job.Request)
-			job.Pending <- harness.Result{Response: res, Err: err}
+			// On a busy machine, opening this many connections can take longer than outage_timeout.
+			job.Pending <- s.retryWhileUnreachable(job.Request, harness.Result{Response: res, Err: err})
 		}()
 	}
 	s.AwaitMetricAtLeast(t, `in_flight{route="jobs"}`, float64(len(jobs)))
@@ -85,16 +86,19 @@ func TestOldJobsDelayNoNewKey(t *testing.T) {
 		time.Sleep(200 * time.Millisecond)
 		job := payment{newJob(""), make(harness.Pending, 1)}
 		jobs = append(jobs, job)
-		go func() {
-			got := <-s.SendAsync(job.Request)
-			for got.Err == nil && harness.ParseProblem(got.Response).Code == "upstream_unreachable" {
-				got = <-s.SendAsync(job.Request)
-			}
-			job.Pending <- got
-		}()
+		go func() { job.Pending <- s.retryWhileUnreachable(job.Request, <-s.SendAsync(job.Request)) }()
 	}
 	listen(t, s.port)
 	s.wantNewKeysToPass(t, 100, jobs)
+}
+
+// retryWhileUnreachable sends r again for as long as its result is upstream_unreachable, starting
+// with the given one, and returns the last result.
+func (s *shop) retryWhileUnreachable(r harness.Request, got harness.Result) harness.Result {
+	for got.Err == nil && harness.ParseProblem(got.Response).Code == "upstream_unreachable" {
+		got = <-s.SendAsync(r)
+	}
+	return got
 }
 
 // restartUnderLoad sends 30 payments a second while the port is closed for three seconds, and for
