@@ -67,7 +67,7 @@ func TestStrangersKeysDelayNoOtherKey(t *testing.T) {
 		c.Send(t, string(job.Bytes()))
 		go func() {
 			res, err := c.Reader.ReadResponse(job.Request)
-			// On a busy machine, opening this many connections can take longer than outage_timeout.
+			// On a busy machine, the proxy may not connect to the service within outage_timeout.
 			job.Pending <- s.retryWhileUnreachable(job.Request, harness.Result{Response: res, Err: err})
 		}()
 	}
@@ -92,8 +92,8 @@ func TestOldJobsDelayNoNewKey(t *testing.T) {
 	s.wantNewKeysToPass(t, 100, jobs)
 }
 
-// retryWhileUnreachable sends r again for as long as its result is upstream_unreachable, starting
-// with the given one, and returns the last result.
+// retryWhileUnreachable retries r while the proxy rejects it with upstream_unreachable, and returns
+// the final result. got is the result of the first attempt.
 func (s *shop) retryWhileUnreachable(r harness.Request, got harness.Result) harness.Result {
 	for got.Err == nil && harness.ParseProblem(got.Response).Code == "upstream_unreachable" {
 		got = <-s.SendAsync(r)
