@@ -248,7 +248,7 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, query := range []string{
-		"older-than=1h", "state=done", "state=", "state=unknown&state=completed", "older_than=1", "older_than=-1h", "older_than=0s",
+		"older-than=1h", "cause=500", "state=done", "state=", "state=unknown&state=completed", "older_than=1", "older_than=-1h", "older_than=0s",
 		"limit=0", "limit=1001", "limit=x", "cursor=x", "State=unknown", "a;b", "%zz", "=x",
 	} {
 		for _, method := range []string{http.MethodGet, http.MethodDelete} {
