@@ -23,7 +23,7 @@ func (d *Detector) advice(h *host) string {
 	case h.failures.falseAlarms == maxFalseAlarms && h.failures.isRecent():
 		return "requests keep failing although the probe passes; if a gateway answers it without the service, set upstream.health_path to a path that reaches the service"
 	case h.state == up && h.errorsInARow >= manyErrors && h.serverErrors.isRecent():
-		return "requests keep getting 500 although the probe passes; if a dependency such as the database is down, upstream.health_path should check it"
+		return "requests keep getting 500, or matching error_if, although the probe passes; check that error_if matches no success; if a dependency such as the database is down, upstream.health_path should check it"
 	default:
 		return ""
 	}

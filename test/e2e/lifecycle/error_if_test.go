@@ -103,6 +103,26 @@ func TestErrorIfFollowsOtherSettings(t *testing.T) {
 	p.Send(t, freed).WantFresh(t, 201)
 }
 
+// Without equals, this condition matches every success. The warnings that follow must not blame
+// only health_path.
+func TestErrorIfThatMatchesSuccessesIsNamed(t *testing.T) {
+	t.Parallel()
+	for message, upstream := range map[string]string{
+		"upstream probe is unreliable": "health_path: /health", "outages may go unnoticed": "",
+	} {
+		up := harness.NewUpstream(t, harness.Text(200, `{"code": 200}`))
+		p := harness.Start(t, harness.Config{
+			Store: harness.MemoryStore(), UpstreamURL: up.URL, Upstream: upstream,
+			Routes: `  - {name: payments, path: /pay, on_unknown_outcome: at-least-once, error_if: [{json: /code}]}`,
+		})
+		harness.Eventually(t, "the log says "+message, func() bool {
+			p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 200)
+			return strings.Contains(p.Log.String(), message)
+		})
+		p.AwaitLog(t, message, "check that error_if matches no success")
+	}
+}
+
 func TestErrorIfIsObserved(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(200, databaseDown),
