@@ -73,6 +73,7 @@ link_pages() {
 	edit 's{\]\(\K(\.\./){3}}{https://$module/blob/v$version/}g' deploy/helm/idemproxy/README.md{,.gotmpl}
 }
 
+# print_steps must be complete, because set_first_address has deleted the guide's section on the first release.
 print_steps() {
 	echo "The files now name $module, version $version. Review them with git diff."
 	[ "$module" = "$old_module" ] || cat <<-END
@@ -81,7 +82,10 @@ print_steps() {
 		- Create the public repository https://$module without any files, and make it the remote "origin".
 		  Keep the git history, because CI builds the previous version from it.
 		- In the repository's settings, allow GitHub Actions, and turn on private vulnerability reporting.
-		- In .github/workflows, pin each action to a commit hash. In .goreleaser.yaml, set the maintainer's email address.
+		- Add a ruleset that lets only maintainers create v* tags, and nobody move them.
+		- In .github/workflows, pin each action to a commit hash. There and in the Dockerfile, pin each base image to a digest,
+		  as in golang:TAG@sha256:DIGEST. Take each value from its publisher yourself.
+		- In .goreleaser.yaml, set the maintainer's email address.
 	END
 	printf '\nCommit the changes:\n  git commit --all --message "release: prepare %s"\n' "$version"
 	[ "$module" != idemproxy ] || { echo 'To publish this version, run the script again with OWNER/NAME.'; return; }
@@ -91,6 +95,9 @@ print_steps() {
 		GitHub makes new packages private. When the Release workflow has finished, make these public in their settings:
 		  $image
 		  $image/charts/idemproxy
+
+		The workflows have never run at this address, so publish a candidate such as ${version%-*}-rc.1 first. Only after it has
+		passed on GitHub, run scripts/prepare-release.sh ${version%-*}, and commit and tag the result.
 	END
 }
 

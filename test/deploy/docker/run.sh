@@ -14,6 +14,10 @@ if [ -z "${SANDBOX:-}" ]; then
 	exec test/deploy/rigs/with-docker.sh test/deploy/docker/run.sh "$@"
 fi
 
+# A stand-in can't have the digest that the Dockerfile may pin. This mount exists only in the sandbox.
+sed '/^FROM /s/@sha256:[0-9a-f]*//' Dockerfile >"$SANDBOX/Dockerfile"
+mount --bind "$SANDBOX/Dockerfile" Dockerfile
+
 test/deploy/rigs/standins.sh golang redis haproxy postgres prometheus nginx php php_fpm traefik
 mkdir "$SANDBOX/shop"
 CGO_ENABLED=0 go -C test/deploy build -trimpath -o "$SANDBOX/shop/shop" ./shop

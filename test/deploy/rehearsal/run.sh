@@ -43,6 +43,7 @@ prepare_source() {
 	cd "$SOURCE"
 	export GIT_CONFIG_GLOBAL=/dev/null
 	grep -qx -e '## Unreleased' -e "## ${version%-*} .*" CHANGELOG.md || sed -i '0,/^## [0-9]/s//## Unreleased\n\n&/' CHANGELOG.md
+	sed -i '/^FROM /s/@sha256:[0-9a-f]*//' Dockerfile # a stand-in can't have the real image's digest
 	git init --quiet
 	commit copy
 	expect "git tag v$version" scripts/prepare-release.sh $address $version

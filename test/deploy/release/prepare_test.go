@@ -33,6 +33,16 @@ func TestPreparedTreeNamesOnlyPublishedArtifacts(t *testing.T) {
 	}
 }
 
+// The script deletes the guide's section that lists these steps.
+func TestFirstReleasePrintsRemainingSteps(t *testing.T) {
+	steps := output(t, checkout(t), prepare+"Some-Org/proxy 1.100.0-rc.1")
+	for _, want := range []string{"ruleset", "commit hash", "Dockerfile", "git tag v1.100.0-rc.1", prepare + "1.100.0,"} {
+		if !strings.Contains(steps, want) {
+			t.Errorf("want %q in the printed steps:\n%s", want, steps)
+		}
+	}
+}
+
 func TestReleaseNotesAreNewestEntry(t *testing.T) {
 	dir := checkout(t)
 	const entry = `See the\n[guide](README.md#try-it) and [Go](https://go.dev).\n\n- One\n  item.\n- Another.\n\n`
