@@ -5,7 +5,8 @@
 # See compose.ha.yaml for comments on the common parts. Replace the passwords in secrets/ first:
 # the ones in this repository are public. Deploy with `./redeploy.sh app`, because `up -d` would
 # interrupt the running requests.
-name: idemproxy-postgres
+#
+# Compose names the project after this directory, so give each copy of it a different name.
 
 x-confined: &confined
   read_only: true

@@ -19,7 +19,7 @@ import (
 func frontProxies(t *testing.T) []otherProxy {
 	t.Helper()
 	haproxy := func(name, serverOptions string) otherProxy {
-		config := regexp.MustCompile(`idemproxy(-2)?:8080 port 9090`).ReplaceAllString(readFile(t, "deploy/docker/haproxy/haproxy.cfg"), "TO port ADMIN "+serverOptions)
+		config := regexp.MustCompile(`"\$\{PROXY\S*" port 9090`).ReplaceAllString(readFile(t, "deploy/docker/haproxy/haproxy.cfg"), "TO port ADMIN "+serverOptions)
 		config = strings.NewReplacer("bind :8080", "bind FROM", "127.0.0.1:8404", testenv.FreeAddr()).Replace(config)
 		return otherProxy{name: name, program: "haproxy", args: "-db -f DIR/config", config: config}
 	}

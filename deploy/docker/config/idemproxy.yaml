@@ -13,7 +13,7 @@ upstream:
   response_timeout: 30s
 
 store:
-  key_prefix: "payments:"  # unique per upstream: upstreams with the same prefix share their keys
+  key_prefix: "payments:production:" # unique to this service and environment
 
 routes:
   # Guard every POST, PUT, PATCH and DELETE that has an Idempotency-Key. Other requests pass through.

@@ -98,8 +98,16 @@ func TestProjectServices(t *testing.T) {
 		if got := slices.Sorted(maps.Keys(p.Services)); !slices.Equal(got, want[name]) {
 			t.Errorf("%s: got services %q, want %q", name, got, want[name])
 		}
-		if p.Name == "docker" {
-			t.Errorf("%s has no project name, so its volumes would collide with those of any directory named docker", name)
+	}
+}
+
+// With a fixed name, the `up` of one copy would replace the containers of another.
+func TestProjectsAreNamedAfterTheirDirectory(t *testing.T) {
+	for file, want := range map[string]string{
+		"compose.yaml": "docker", "compose.ha.yaml": "docker", "compose.postgres.yaml": "docker", "legacy/compose.yaml": "legacy",
+	} {
+		if got := load(t, []string{file}).Name; got != want {
+			t.Errorf("%s: got the project name %q, want %q", file, got, want)
 		}
 	}
 }

@@ -174,7 +174,7 @@ func TestTimeoutsAreConsistent(t *testing.T) {
 func TestHAProxyConfigIsValid(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
 	// Replace the container names, which don't resolve here and would cause warnings.
-	text := regexp.MustCompile(`idemproxy(-2)?:8080`).ReplaceAllString(read(t, dockerDir+"haproxy/haproxy.cfg"), "127.0.0.1:8080")
+	text := regexp.MustCompile(`"\$\{PROXY\S*"`).ReplaceAllString(read(t, dockerDir+"haproxy/haproxy.cfg"), "127.0.0.1:8080")
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}

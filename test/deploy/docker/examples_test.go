@@ -69,7 +69,9 @@ func TestOneProxy(t *testing.T) {
 	t.Run("edit the configuration", p.testReload)
 	t.Run("redeploy the application", p.testRedeploy)
 	t.Run("kill Redis", func(t *testing.T) { p.testStoreOutage(t, "redis") })
-	t.Run("redeploy the only proxy", func(t *testing.T) { p.wantRejected(t, p.redeploy("idemproxy"), "idemproxy", "no other proxy is ready") })
+	t.Run("redeploy the only proxy", func(t *testing.T) {
+		p.wantRejected(t, p.redeploy("idemproxy"), "idemproxy", "no other instance of idemproxy is ready")
+	})
 	t.Run("recreate the proxy", func(t *testing.T) { p.testRecreateProxies(t, "idemproxy") })
 	t.Run("recreate the application without a pause", func(t *testing.T) {
 		result := p.underLoad(t, func(*traffic.Load) { p.up(t, "--force-recreate", "app") })
@@ -177,6 +179,7 @@ func TestLegacyShop(t *testing.T) {
 	parallel(t)
 	p := newProject(t, "legacy/compose.yaml")
 	p.edit(t, "legacy/config/idemproxy.yaml", "fingerprint: 15s", "fingerprint: 10m") // must outlast the restart
+	p.write(t, "legacy/shop/crash.php", `<?php throw new Exception("the database is down");`)
 	p.compose(t, "up", "--detach", "--wait")
 	cookies := filepath.Join(t.TempDir(), "cookies")
 	browse := func(route string, args ...string) *exec.Cmd {
@@ -190,6 +193,7 @@ func TestLegacyShop(t *testing.T) {
 	testenv.Eventually(t, "the shop responds again", responds)
 	wantExit(t, browse("checkout/confirm", "-d", "x=38&y=12"), 0, first)
 	wantExit(t, browse(""), 0, "customers: 1")
+	wantExit(t, exec.Command("curl", "-sk", "-w", "status %{http_code}", "https://"+p.host+":8443/crash.php"), 0, "status 500")
 	wantExit(t, browse("cart/add", "-d", "", "-w", "%{http_code} %{redirect_url}"), 0, fmt.Sprintf("%d https://%s:8443/", http.StatusFound, p.host))
 }
 
@@ -213,8 +217,8 @@ func TestLegacyDeploys(t *testing.T) {
 	}
 	paid := p.pay(t)
 	result := p.underLoad(t, func(*traffic.Load) {
-		run(t, p.redeploy(bothProxies...))
-		for _, proxy := range bothProxies {
+		run(t, p.redeploy(p.bothProxies()...))
+		for _, proxy := range p.bothProxies() {
 			old := address(p.container(t, proxy))
 			p.compose(t, "stop", proxy)
 			start(t, "--network", network, "--env", "BOOT_DELAY=1h", "shop:1")

@@ -3,7 +3,10 @@
 package docker
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,8 +35,13 @@ const (
 	runbook      page = "operations/unknown-outcomes.md"
 )
 
-// rules is the path of the guide's configuration file.
-const rules = "idemproxy/idemproxy.yaml"
+// rules returns the path of the guide's configuration file.
+func (p *project) rules() string { return p.proxy + "/idemproxy.yaml" }
+
+// adapt replaces the word app in a page's text with the name of the guarded service.
+func (p *project) adapt(text string) string {
+	return regexp.MustCompile(`\bapp\b`).ReplaceAllString(text, p.service)
+}
 
 // block returns the page's first code block that contains text.
 func (d page) block(t *testing.T, text string) string {
@@ -52,6 +60,7 @@ func (d page) block(t *testing.T, text string) string {
 type shape struct {
 	compose string            // the project before the guide
 	files   map[string]string // its other files
+	service string            // the service to guard, if it is not app
 	// adopt does what steps 1 to 3 ask of this shape, beyond pasting.
 	adopt func(*testing.T, *project)
 	// balance does the same for step 7. If it is nil, the shape has its own load balancer.
@@ -59,27 +68,30 @@ type shape struct {
 	deploy  []string // the arguments of redeploy.sh
 	// check, if set, tests what is special about the shape, after step 5.
 	check func(*testing.T, *project)
-	// neighbor, if set, starts another project on a network that both share, after step 4.
-	neighbor func(*testing.T, shape) *project
+	// neighbor, if set, starts another service or project on a network that both share, after
+	// step 4.
+	neighbor func(*testing.T, *project, shape) *project
 }
 
 const shopService = `app: {image: "shop:1", environment: ENV`
 
 var shapes = map[string]shape{
 	"published port": {
-		compose: `services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"]}, redis: {image: "redis:7-alpine"}}`,
-		adopt:   func(t *testing.T, p *project) { p.movePort(t, "app", "idemproxy") },
-		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
-		deploy:  []string{"app"},
+		compose:  `services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"]}, redis: {image: "redis:7-alpine"}}`,
+		adopt:    publishProxy,
+		balance:  publishEntry,
+		deploy:   []string{"app"},
+		neighbor: guardSecondService,
 	},
 	"named networks": {
 		compose: `{services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"], networks: [front, back]}}, networks: {front: {}, back: {}}}`,
 		adopt: func(t *testing.T, p *project) {
 			p.replaceDefaultNetwork(t, "front: {}, back: {}")
-			p.movePort(t, "app", "idemproxy")
+			publishProxy(t, p)
 		},
-		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
+		balance: publishEntry,
 		deploy:  []string{"app"},
+		check:   checkAdminSite,
 	},
 	"php-fpm": {
 		compose: `services: {app: {image: "php:8.2-fpm", environment: ENV, volumes: ["./index.php:/index.php:ro"]}, ` + nginxService + `}`,
@@ -88,13 +100,12 @@ var shapes = map[string]shape{
 			"nginx.conf": `server { location / { fastcgi_pass app:9000; fastcgi_param SCRIPT_FILENAME /index.php;
 				fastcgi_param REQUEST_METHOD $request_method; fastcgi_param QUERY_STRING $query_string; } }`,
 		},
+		service: "nginx",
 		adopt: func(t *testing.T, p *project) {
-			p.merge(t, `services: {idemproxy: {depends_on: {app: null, nginx: {condition: service_started, restart: true}}}}`)
-			p.merge(t, `services: {app: {networks: null}, nginx: {networks: {default: {}, idemproxy-http: {aliases: [idemproxy-upstream]}}}}`)
-			p.edit(t, rules, ":3000", ":80")
-			p.movePort(t, "nginx", "idemproxy")
+			p.edit(t, p.rules(), ":3000", ":80")
+			publishProxy(t, p)
 		},
-		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
+		balance: publishEntry,
 		deploy:  []string{"app", "nginx"},
 	},
 	"nginx in front": {
@@ -110,7 +121,7 @@ var shapes = map[string]shape{
 		adopt:   pointNginxAtProxy,
 		balance: pointNginxAtEntry,
 		deploy:  []string{"app"},
-		neighbor: func(t *testing.T, s shape) *project { // it follows the whole guide too
+		neighbor: func(t *testing.T, _ *project, s shape) *project { // it follows the whole guide too
 			staging := newUserProject(t, s)
 			staging.paste(t)
 			s.adopt(t, staging)
@@ -122,19 +133,16 @@ var shapes = map[string]shape{
 		compose: `services: {` + shopService + `, ports: ["127.0.0.1:8080:3000"], depends_on: {migrate: {condition: service_completed_successfully}}},
 			migrate: {image: "redis:7-alpine", command: [sh, /project/migrate.sh], volumes: [".:/project"]}}`,
 		files:   map[string]string{"migrate.sh": "echo 1 >/project/schema"},
-		adopt:   func(t *testing.T, p *project) { p.movePort(t, "app", "idemproxy") },
-		balance: func(t *testing.T, p *project) { p.movePort(t, "idemproxy", "idemproxy-entry") },
+		adopt:   publishProxy,
+		balance: publishEntry,
 		deploy:  []string{"app"},
 		check:   checkMigration,
 	},
 	"Traefik": {
-		compose: traefikProject(`traefik.http.routers.shop.rule: "PathPrefix(`+"`/`"+`)"`, "shop"),
-		adopt: func(t *testing.T, p *project) {
-			p.replaceDefaultNetwork(t, "web: {}")
-			p.merge(t, "services:\n  app: {labels: null}\n  idemproxy:\n"+reference.block(t, "traefik.enable"))
-		},
-		deploy: []string{"app"},
-		neighbor: func(t *testing.T, _ shape) *project { // it has no proxy
+		compose: traefikProject(oneRouter),
+		adopt:   moveTraefikLabels,
+		deploy:  []string{"app"},
+		neighbor: func(t *testing.T, _ *project, _ shape) *project { // it has no proxy
 			staging := newUserProject(t, shape{compose: `{networks: {web: {name: web, external: true}},
 				services: {` + shopService + `, networks: [web], ports: ["127.0.0.1:8080:3000"]}}}`})
 			staging.up(t)
@@ -142,15 +150,52 @@ var shapes = map[string]shape{
 		},
 	},
 	"Traefik with two routers": {
-		compose: traefikProject(twoRouters, "backend"),
-		adopt: func(t *testing.T, p *project) {
-			p.replaceDefaultNetwork(t, "web: {}")
-			p.merge(t, `services: {app: {labels: null}, idemproxy: {labels: `+traefikLabels(twoRouters, "backend")+`}}`)
-			added := find(t, reference.block(t, "traefik.enable"), `(?s) *traefik.docker.network.*`)
-			p.merge(t, "services:\n  idemproxy:\n    labels:\n"+strings.ReplaceAll(added, "shop", "backend"))
+		compose: traefikProject(twoRouters),
+		adopt:   moveTraefikLabels,
+		deploy:  []string{"app"},
+		neighbor: func(t *testing.T, _ *project, s shape) *project { // it pastes the same labels
+			staging := newUserProject(t, s)
+			staging.merge(t, "networks: {web: {external: true}}")
+			staging.paste(t)
+			s.adopt(t, staging)
+			staging.addSecondInstance(t, s)
+			return staging
 		},
-		deploy: []string{"app"},
 	},
+}
+
+func publishProxy(t *testing.T, p *project) { p.movePort(t, p.service, p.proxy) }
+
+func publishEntry(t *testing.T, p *project) { p.movePort(t, p.proxy, p.proxy+"-entry") }
+
+// guardSecondService follows the whole guide again, for a second service in the same project.
+func guardSecondService(t *testing.T, first *project, s shape) *project {
+	p := *first
+	p.service, p.proxy, p.url, p.provider = "billing", "billing-idemproxy", "http://"+p.host+":8081", newProvider(t)
+	p.merge(t, fmt.Sprintf(`services: {billing: {image: "shop:1", environment: {LISTEN: ":3000", PROVIDER_URL: %q}}}`, p.provider.URL))
+	p.paste(t)
+	p.addIdentity(t)
+	s.adopt(t, &p)
+	p.up(t)
+	p.wantRejected(t, p.redeploy(p.proxy), p.proxy, "no other instance")
+
+	// A client may send the same key to both services.
+	paid := first.pay(t)
+	if res := traffic.Pay(t.Context(), client, p.url, paid.key, 0); res.Replayed || p.provider.Charges(paid.key) != 1 {
+		t.Errorf("the second service answered the first one's key with %v", res)
+	}
+	p.addSecondInstance(t, s)
+	return &p
+}
+
+// checkAdminSite adds a service that extends the application, and listens on the same port. It
+// stays for the rest of the test.
+func checkAdminSite(t *testing.T, p *project) {
+	networks := find(t, read(t, root+"/docs/"+string(guide)), `networks: !override \[default]`)
+	p.write(t, "admin.yaml", fmt.Sprintf("services: {admin: {extends: {file: compose.yaml, service: app}, environment: {PROVIDER_URL: %q}, %s}}",
+		newProvider(t).URL, strings.Replace(networks, "default", "front, back", 1)))
+	p.files = append(p.files, "admin.yaml")
+	p.up(t)
 }
 
 func pointNginxAtProxy(t *testing.T, p *project) {
@@ -159,14 +204,14 @@ func pointNginxAtProxy(t *testing.T, p *project) {
 }
 
 func pointNginxAtEntry(t *testing.T, p *project) {
-	p.edit(t, "nginx.conf", `\$proxy \S+:`, "$$proxy idemproxy-entry:")
+	p.edit(t, "nginx.conf", `\$proxy \S+:`, "$$proxy app-idemproxy-entry:")
 	p.compose(t, "restart", "nginx")
 }
 
 // replaceDefaultNetwork does what step 1 asks of a service that lists its networks.
 func (p *project) replaceDefaultNetwork(t *testing.T, networks string) {
 	t.Helper()
-	for _, service := range []string{"app", "idemproxy"} {
+	for _, service := range []string{p.service, p.proxy} {
 		p.merge(t, fmt.Sprintf("services: {%s: {networks: {default: null, %s}}}", service, networks))
 	}
 }
@@ -184,19 +229,80 @@ func wantOwnPayments(t *testing.T, projects ...*project) {
 	}
 }
 
-const twoRouters = "traefik.http.routers.site.rule: 'PathPrefix(`/`)', traefik.http.routers.api.rule: 'PathPrefix(`/payments`)'"
+// The labels of two applications. HOST and NAME stand for values that differ between projects. The
+// second application names its Traefik service, and its user forgets to delete that label.
+const (
+	oneRouter  = "'traefik.http.routers.shop-NAME.rule=Host(`HOST`)', 'traefik.http.services.shop.loadbalancer.server.port=3000'"
+	twoRouters = "'traefik.http.routers.site-NAME.rule=Host(`HOST`)', 'traefik.http.routers.api-NAME.rule=Host(`HOST`) && Path(`/payments`)', " +
+		"'traefik.http.services.backend.loadbalancer.server.port=3000'"
+)
 
-func traefikLabels(routers, service string) string {
-	return `{traefik.enable: "true", ` + routers + `, traefik.http.services.` + service + `.loadbalancer.server.port: "3000"}`
-}
-
-func traefikProject(routers, service string) string {
-	return `{networks: {web: {name: web}}, services: {` + shopService + `, networks: [web], labels: ` + traefikLabels(routers, service) + `},
+func traefikProject(labels string) string {
+	return `{networks: {web: {name: web}}, services: {` + shopService + `, networks: [web], labels: [traefik.enable=true, ` + labels + `]},
 		traefik: {image: "traefik:v3.7", ports: ["127.0.0.1:8080:80"], networks: [web], volumes: ["${SANDBOX}/docker.sock:/var/run/docker.sock"],
 		command: [--entrypoints.web.address=:80, --providers.docker.exposedbydefault=false]}}}`
 }
 
-// oneTraefik lets one project with Traefik run at a time, because Traefik sees the labels of all.
+// traefikLabels returns the labels that the reference asks the proxy to have.
+func (p *project) traefikLabels(t *testing.T) []string {
+	t.Helper()
+	var file struct {
+		Services struct{ App struct{ Labels []string } }
+	}
+	var pasted struct{ Labels []string }
+	check(t, yaml.Unmarshal([]byte(read(t, filepath.Join(p.dir, "compose.yaml"))), &file))
+	check(t, yaml.Unmarshal([]byte(reference.block(t, "traefik.docker.network")), &pasted))
+	own := slices.DeleteFunc(file.Services.App.Labels, func(label string) bool { return strings.Contains(label, ".services.shop.") })
+	labels := slices.Clone(own)
+	for _, label := range pasted.Labels {
+		if !strings.Contains(label, "ROUTER") {
+			labels = append(labels, label)
+			continue
+		}
+		for _, m := range regexp.MustCompile(`routers\.([\w-]+)\.rule`).FindAllStringSubmatch(strings.Join(own, " "), -1) {
+			labels = append(labels, strings.Replace(label, "ROUTER", m[1], 1))
+		}
+	}
+	return labels
+}
+
+// setProxyLabels gives the proxy the labels, which are a list or a map, and the application none.
+func (p *project) setProxyLabels(t *testing.T, labels any) {
+	t.Helper()
+	text, err := json.Marshal(labels)
+	check(t, err)
+	p.merge(t, fmt.Sprintf("services: {app: {labels: null}, app-idemproxy: {labels: %s}}", text))
+}
+
+func moveTraefikLabels(t *testing.T, p *project) {
+	p.replaceDefaultNetwork(t, "web: {}")
+	p.setProxyLabels(t, p.traefikLabels(t))
+}
+
+// Compose doesn't expand the keys of a map, so all projects would have the same service.
+func TestTraefikLabelsAsMapFailLoudly(t *testing.T) {
+	parallel(t)
+	oneTraefik.Lock()
+	t.Cleanup(oneTraefik.Unlock)
+	p := newUserProject(t, shapes["Traefik"])
+	p.paste(t)
+	p.replaceDefaultNetwork(t, "web: {}")
+	labels := map[string]string{}
+	for _, label := range p.traefikLabels(t) {
+		name, value, _ := strings.Cut(label, "=")
+		labels[name] = value
+	}
+	p.setProxyLabels(t, labels)
+	p.compose(t, "up", "--detach", "--wait")
+	testenv.Eventually(t, "Traefik reports the missing service", func() bool {
+		return strings.Contains(p.compose(t, "logs", "traefik"), `-app-idemproxy@docker\" does not exist`)
+	})
+	if res := traffic.Get(t.Context(), client, p.url+"/payments"); res.Status != http.StatusNotFound {
+		t.Errorf("got %v, want 404", res)
+	}
+}
+
+// oneTraefik lets one test with Traefik run at a time, because Traefik sees the labels of all.
 var oneTraefik sync.Mutex
 
 // checkMigration deploys with a migration that fails, and then with one that succeeds.
@@ -229,10 +335,11 @@ echo bin2hex(random_bytes(16));
 func newUserProject(t *testing.T, s shape) *project {
 	t.Helper()
 	p := openProject(t, t.TempDir(), "compose.yaml")
-	p.provider = newProvider(t)
+	p.provider, p.service = newProvider(t), cmp.Or(s.service, "app")
+	p.proxy = p.service + "-idemproxy"
 	p.write(t, "compose.yaml", "{}")
 	env := fmt.Sprintf(`{LISTEN: ":3000", BOOT_DELAY: 2s, PROVIDER_URL: %q}`, p.provider.URL)
-	p.merge(t, strings.NewReplacer("ENV", env, "\t", " ").Replace(s.compose))
+	p.merge(t, strings.NewReplacer("ENV", env, "HOST", p.host, "NAME", strings.ReplaceAll(p.host, ".", "-"), "\t", " ").Replace(s.compose))
 	for name, text := range s.files {
 		p.write(t, name, text)
 	}
@@ -242,32 +349,32 @@ func newUserProject(t *testing.T, s shape) *project {
 // paste adds the guide's services, its configuration file, and redeploy.sh to the project.
 func (p *project) paste(t *testing.T) {
 	t.Helper()
-	p.merge(t, guide.block(t, "appendonly"))
-	p.write(t, rules, guide.block(t, "key_prefix"))
-	p.edit(t, rules, `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
+	p.merge(t, p.adapt(guide.block(t, "appendonly")))
+	p.write(t, p.rules(), p.adapt(guide.block(t, "key_prefix")))
+	p.edit(t, p.rules(), `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
 	run(t, exec.Command("cp", root+"/deploy/docker/redeploy.sh", p.dir))
 }
 
 // addIdentity chooses the identity that package traffic sends.
 func (p *project) addIdentity(t *testing.T) {
 	t.Helper()
-	p.edit(t, rules, `# Your identity goes here.*`, "identity_header: X-Account\n    replay_scope_headers: []")
+	p.edit(t, p.rules(), `# Your identity goes here.*`, "identity_header: X-Account\n    replay_scope_headers: []")
 }
 
 func (p *project) movePort(t *testing.T, from, to string) {
 	t.Helper()
-	p.merge(t, fmt.Sprintf(`services: {%s: {ports: null}, %s: {ports: ["127.0.0.1:8080:8080"]}}`, from, to))
+	p.merge(t, fmt.Sprintf(`services: {%s: {ports: null}, %s: {ports: ["%s:8080"]}}`, from, to, strings.TrimPrefix(p.url, "http://")))
 }
 
 // addSecondInstance follows step 7.
 func (p *project) addSecondInstance(t *testing.T, s shape) {
 	t.Helper()
-	p.merge(t, guide.block(t, "idemproxy-entry"))
-	p.edit(t, "compose.yaml", ` *restart: true\n`, "")
+	p.merge(t, p.adapt(guide.block(t, "idemproxy-entry")))
+	p.merge(t, p.adapt("services: {app-idemproxy: {depends_on: {app: {restart: null}}}}"))
 	if s.balance == nil {
-		p.merge(t, "{services: {idemproxy-entry: null}, networks: {idemproxy-entry: null}}")
+		p.merge(t, "{services: {app-idemproxy-entry: null}, networks: {idemproxy-entry: null}}")
 	} else {
-		check(t, os.CopyFS(filepath.Join(p.dir, "haproxy"), os.DirFS(root+"/deploy/docker/haproxy")))
+		run(t, exec.Command("cp", "-R", root+"/deploy/docker/haproxy", p.dir))
 		s.balance(t, p)
 	}
 	p.up(t)
@@ -303,7 +410,7 @@ func merged(target, patch any) any {
 func (p *project) follow(t *testing.T, d page, text string) *exec.Cmd {
 	t.Helper()
 	ours := strings.NewReplacer("http://127.0.0.1:8080", p.url, "Authorization: Bearer key-of-acme", "X-Account: acme")
-	return p.command("sh", "-ec", ours.Replace(d.block(t, text)))
+	return p.command("sh", "-ec", ours.Replace(p.adapt(d.block(t, text))))
 }
 
 // isReplayed runs the check of step 4.
@@ -337,7 +444,7 @@ func TestGuide(t *testing.T) {
 			testenv.Eventually(t, "the guide's check passes", func() bool { return p.isReplayed(t) })
 			var neighbors []*project
 			if s.neighbor != nil {
-				neighbors = append(neighbors, s.neighbor(t, s))
+				neighbors = append(neighbors, s.neighbor(t, p, s))
 			}
 			p.wantReplaced(t, s.deploy...)
 			wantOwnPayments(t, p)
@@ -348,7 +455,7 @@ func TestGuide(t *testing.T) {
 			paid := p.pay(t)
 			p.addSecondInstance(t, s)
 			testenv.Eventually(t, "the project responds", func() bool { return p.isReplayed(t) })
-			for _, proxy := range bothProxies {
+			for _, proxy := range p.bothProxies() {
 				p.awaitRotation(t, proxy, paid)
 			}
 			p.wantReplaced(t, s.deploy...)
@@ -363,7 +470,7 @@ func TestEditingRules(t *testing.T) {
 	p := newUserProject(t, shapes["published port"])
 	p.paste(t)
 	p.addIdentity(t)
-	p.movePort(t, "app", "idemproxy")
+	publishProxy(t, p)
 	p.up(t)
 	p.holdKey(t)
 	if listed := run(t, p.follow(t, guide, "--failed")); !strings.Contains(listed, heldKey) {
@@ -379,41 +486,46 @@ func TestEditingRules(t *testing.T) {
 	}
 
 	p.flawless(t, func() {
-		p.edit(t, rules, `\z`, strings.ReplaceAll(guide.block(t, "ttl: 72h"), "/orders", "/payments"))
+		p.edit(t, p.rules(), `\z`, strings.ReplaceAll(guide.block(t, "ttl: 72h"), "/orders", "/payments"))
 		awaitReload("configuration reloaded")
 		wantExit(t, validate(), 0, ": ok (2 routes)")
 
 		// validate accepts this change, but a reload doesn't.
-		undo := p.edit(t, rules, "ttl: 72h", "fingerprint: {parts: [method, path]}")
+		undo := p.edit(t, p.rules(), "ttl: 72h", "fingerprint: {parts: [method, path]}")
 		awaitReload("configuration rejected")
 		undo()
 		awaitReload("configuration reloaded")
 
-		undo = p.edit(t, rules, "ttl: 72h", "scope_by_route: true")
+		undo = p.edit(t, p.rules(), "ttl: 72h", "scope_by_route: true")
 		awaitReload("configuration rejected")
 		wantExit(t, validate(), 2, "key settings changed")
 		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "key settings changed")
 		undo()
 
 		// Only the image's user can tell that the proxy may not read a file.
-		check(t, os.WriteFile(filepath.Join(p.dir, "idemproxy/token"), []byte(strings.Repeat("t", 32)), 0o600))
-		undo = p.edit(t, rules, `\A`, "control: {listen: ':9091', token_file: /etc/idemproxy/token}\n")
+		check(t, os.WriteFile(filepath.Join(p.dir, p.proxy, "token"), []byte(strings.Repeat("t", 32)), 0o600))
+		undo = p.edit(t, p.rules(), `\A`, "control: {listen: ':9091', token_file: /etc/idemproxy/token}\n")
 		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "would not start as user 65532")
-		wantExit(t, p.shell("docker compose exec -T --user 1000 idemproxy /idemproxy validate --strict --check-store"), 0, "as user 1000")
+		wantExit(t, p.shell("docker compose exec -T --user 1000 app-idemproxy /idemproxy validate --strict --check-store"), 0, "as user 1000")
 		undo()
 	})
-	p.wantKeys(t, "idemproxy", "orders")
+	p.wantKeys(t, p.proxy, "orders")
 
-	before := p.container(t, "idemproxy")
+	before := p.container(t, p.proxy)
 	p.losesNothing(t, func(*traffic.Load) { run(t, p.follow(t, reference, "--force-recreate")) })
-	if p.container(t, "idemproxy") == before {
+	if p.container(t, p.proxy) == before {
 		t.Error("the only proxy was not replaced")
 	}
 	p.retryHeldKey(t, "outcome_unknown")
 
-	export, answer, _ := strings.Cut(runbook.block(t, "docker compose exec"), "\n")
-	run(t, p.shell(strings.Replace(export, "--older-than 1h", "", 1)))
+	// The export leaves out a fresh failure, which may still be running, but all.csv shows it.
+	export := runbook.block(t, "--older-than 1h")
+	run(t, p.shell(export))
+	if strings.Contains(read(t, p.dir+"/failed.csv"), heldKey) || !strings.Contains(read(t, p.dir+"/all.csv"), heldKey) {
+		t.Error("want the fresh failure only in all.csv")
+	}
+	run(t, p.shell(strings.Replace(export, "--older-than 1h", "--older-than 1ms", 1)))
 	run(t, p.shell("sed '/,"+heldKey+",/s/,,,,$/,executed,,,/' failed.csv >checked.csv"))
-	wantExit(t, p.shell(answer), 0, "1 resolved")
+	wantExit(t, p.follow(t, runbook, "--from-file -"), 0, "1 resolved")
 	p.retryHeldKey(t, "response_not_stored")
 }

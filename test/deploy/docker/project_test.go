@@ -103,7 +103,12 @@ type project struct {
 	host     string // replaces 127.0.0.1 in published ports
 	url      string
 	provider *traffic.Provider // set by useShop
+	service  string            // the guarded service, whose name replaces the word app in the pages
+	proxy    string            // the service of its first proxy
 }
+
+// bothProxies returns the services of the two instances.
+func (p *project) bothProxies() []string { return []string{p.proxy, p.proxy + "-2"} }
 
 // newProject copies an example without starting it. It is removed when the test ends.
 func newProject(t *testing.T, files ...string) *project {
@@ -122,7 +127,7 @@ func newProject(t *testing.T, files ...string) *project {
 // openProject gives the project in dir its own name and address. It is removed when the test ends.
 func openProject(t *testing.T, dir string, files ...string) *project {
 	t.Helper()
-	p := &project{dir: dir, files: files, host: newAddress()}
+	p := &project{dir: dir, files: files, host: newAddress(), service: "app", proxy: "idemproxy"}
 	p.url = "http://" + p.host + ":8080"
 	t.Cleanup(func() {
 		if t.Failed() {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -26,9 +27,9 @@ func (p *project) testRedeploy(t *testing.T) { p.wantReplaced(t, "app") }
 
 func (p *project) testRedeployProxies(t *testing.T) {
 	earlier := p.savedLogs(t)
-	p.wantReplaced(t, bothProxies...)
+	p.wantReplaced(t, p.bothProxies()...)
 	saved := slices.DeleteFunc(p.savedLogs(t), func(file string) bool { return slices.Contains(earlier, file) })
-	if len(saved) != len(bothProxies) {
+	if len(saved) != len(p.bothProxies()) {
 		t.Errorf("got the new logs %q, want one per proxy", saved)
 	}
 	for _, file := range saved {
@@ -43,7 +44,7 @@ func (p *project) testRedeployProxies(t *testing.T) {
 // savedLogs returns the paths of the logs that redeploy.sh has saved.
 func (p *project) savedLogs(t *testing.T) []string {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(p.dir, "logs", "idemproxy-*.log"))
+	files, err := filepath.Glob(filepath.Join(p.dir, "logs", p.proxy+"-*.log"))
 	check(t, err)
 	return files
 }
@@ -56,6 +57,11 @@ func (p *project) wantReplaced(t *testing.T, services ...string) {
 		out, err := p.redeploy(services...).CombinedOutput()
 		if err != nil || strings.Count(string(out), "redeploy: paused") > 1 {
 			t.Errorf("got %v, want success with at most one pause:\n%s", err, out)
+		}
+		for _, paused := range strings.Fields(regexp.MustCompile(`redeploy: paused.*`).FindString(string(out))) {
+			if strings.Contains(paused, "idemproxy") && !strings.Contains(paused, p.proxy) {
+				t.Errorf("%s was paused, which is another service's proxy", paused)
+			}
 		}
 	})
 	for _, id := range old {
@@ -101,7 +107,7 @@ func TestRedeployFailsSafely(t *testing.T) {
 	t.Run("new proxy is never ready", func(t *testing.T) {
 		undo := p.edit(t, p.files[0], "redis:6379", "redis:1")
 		p.wantRejected(t, p.redeploy("idemproxy", "idemproxy-2"), "idemproxy-2", "did not become ready")
-		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other proxy is ready")
+		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other instance of idemproxy is ready")
 		undo()
 		p.testRedeployProxies(t)
 	})

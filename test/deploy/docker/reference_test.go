@@ -87,8 +87,8 @@ func TestProxyAndServiceInOneContainer(t *testing.T) {
 	run(t, exec.Command("cp", root+"/deploy/entrypoint/entrypoint.sh", p.dir))
 	docker(t, "build", "--tag", "shop:guarded", p.dir)
 	settings := find(t, reference.block(t, "IDEMPROXY_STORE_TYPE: file"), `(?s)    image: .*`)
-	p.merge(t, "services:\n  app:\n"+strings.Replace(settings, "idemproxy-upstream", "127.0.0.1", 1))
-	p.merge(t, `services: {idemproxy: null, app: {image: "shop:guarded", networks: null, depends_on: null}}`)
+	p.merge(t, "services:\n  app:\n"+strings.Replace(settings, "app-upstream", "127.0.0.1", 1))
+	p.merge(t, `services: {app-idemproxy: null, app: {image: "shop:guarded", networks: null, depends_on: null}}`)
 	p.up(t)
 	for _, command := range [][]string{{"up", "-d"}, {"up", "-d", "app"}, {"restart"}} {
 		if p.unknownAfter(t, command...) > 0 {
@@ -107,12 +107,12 @@ func TestAddingAnIdentity(t *testing.T) {
 	p.holdKey(t)
 
 	p.losesNothing(t, func(*traffic.Load) {
-		for _, proxy := range bothProxies {
+		for _, proxy := range p.bothProxies() {
 			p.pause(t, proxy)
 		}
 		// The clients retry immediately, so they need no more time.
 		run(t, p.shell(readProcedure(t, string(changingKeys), "## In Docker Compose").code(t, "docker compose stop")))
-		p.edit(t, rules, `(?s)routes:.*`, changingKeys.block(t, "version: 2")+changingKeys.block(t, heldKey))
+		p.edit(t, p.rules(), `(?s)routes:.*`, changingKeys.block(t, "version: 2")+changingKeys.block(t, heldKey))
 		p.up(t)
 	})
 	p.retryHeldKey(t, "outcome_unknown")
@@ -120,8 +120,8 @@ func TestAddingAnIdentity(t *testing.T) {
 
 	// Give the held key's route the default route's key settings, and then delete the route.
 	for _, step := range [][2]string{{`order-17\}`, "${0}, identity_header: X-Account, replay_scope_headers: [], version: 2"}, {".*held-order-17.*", ""}} {
-		p.compose(t, append([]string{"stop"}, bothProxies...)...)
-		p.edit(t, rules, step[0], step[1])
+		p.compose(t, append([]string{"stop"}, p.bothProxies()...)...)
+		p.edit(t, p.rules(), step[0], step[1])
 		p.up(t)
 	}
 }
@@ -129,7 +129,7 @@ func TestAddingAnIdentity(t *testing.T) {
 // pause pauses a proxy until it stops.
 func (p *project) pause(t *testing.T, proxy string) {
 	t.Helper()
-	cmd := p.shell(strings.Replace(changingKeys.block(t, "pause --stdin"), "exec idemproxy", "exec "+proxy, 1))
+	cmd := p.shell(strings.Replace(changingKeys.block(t, "pause --stdin"), "exec app-idemproxy", "exec "+proxy, 1))
 	stdin, err := cmd.StdinPipe()
 	check(t, err)
 	stdout, err := cmd.StdoutPipe()
@@ -152,14 +152,14 @@ func TestMetricsAndStatusPage(t *testing.T) {
 	run(t, p.follow(t, reference, "/dev/urandom"))
 	p.merge(t, reference.block(t, "CONTROL_LISTEN: "))
 	p.write(t, "prometheus.yml", "global: {scrape_interval: 1s}\n"+
-		strings.Replace(reference.block(t, "scrape_configs"), "shop-idemproxy-1", p.compose(t, "ps", "--format", "{{.Name}}", "idemproxy"), 1))
+		strings.Replace(reference.block(t, "scrape_configs"), "shop-app-idemproxy-1", p.compose(t, "ps", "--format", "{{.Name}}", p.proxy), 1))
 	p.merge(t, `services:
   prometheus:
     image: prom/prometheus:v3.5.0
     command: [--config.file=/prometheus.yml, --storage.tsdb.path=/prometheus]
     volumes: ["./prometheus.yml:/prometheus.yml:ro"]
     ports: ["127.0.0.1:9092:9090"]`)
-	p.edit(t, "compose.yaml", `extends: idemproxy`, "${0}\n    ports: !reset []")
+	p.edit(t, "compose.yaml", `extends: app-idemproxy`, "${0}\n    ports: !reset []")
 	p.up(t)
 
 	status := "http://" + p.host + ":9091/api/status"

@@ -68,12 +68,14 @@ func TestDataLoss(t *testing.T) {
 func (p *project) testDataLoss(t *testing.T, loseData string) {
 	runbook := readProcedure(t, "operations/troubleshooting.md", "### The store lost data")
 	inCompose := strings.NewReplacer("idemproxy keys", runbook.code(t, "docker compose exec")+" keys", " -c idemproxy.yaml", "")
-	step := func(text string) *exec.Cmd { return p.shell(inCompose.Replace(runbook.code(t, text))) }
+	step := func(text string) *exec.Cmd {
+		return p.shell(strings.ReplaceAll(inCompose.Replace(runbook.code(t, text)), "app-idemproxy", p.proxy))
+	}
 	processes := func() string {
 		return docker(t, "inspect", "--format", "{{.State.StartedAt}}", p.container(t, "idemproxy"), p.container(t, "idemproxy-2"))
 	}
 	awaitAlert := func(value string) {
-		for _, proxy := range bothProxies {
+		for _, proxy := range p.bothProxies() {
 			testenv.Eventually(t, "the data loss gauge of "+proxy+" is "+value, func() bool {
 				metrics := p.compose(t, "exec", "-T", "entry", "wget", "-qO-", "http://"+proxy+":9090/metrics")
 				return strings.Contains(metrics, "\nidemproxy_store_data_loss_unacknowledged "+value)
@@ -82,7 +84,7 @@ func (p *project) testDataLoss(t *testing.T, loseData string) {
 	}
 
 	lost := p.pay(t)
-	p.underLoad(t, func(*traffic.Load) { run(t, p.redeploy(bothProxies...)) })
+	p.underLoad(t, func(*traffic.Load) { run(t, p.redeploy(p.bothProxies()...)) })
 	before := processes()
 	run(t, p.shell(loseData))
 	awaitAlert("1")
@@ -115,7 +117,7 @@ func (p *project) testDataLoss(t *testing.T, loseData string) {
 // awaitStore waits until neither proxy reports a store outage.
 func (p *project) awaitStore(t *testing.T) {
 	t.Helper()
-	for _, proxy := range bothProxies {
+	for _, proxy := range p.bothProxies() {
 		testenv.Eventually(t, proxy+" can use the store", func() bool { return !strings.HasPrefix(p.readiness(t, proxy), "ready, but the store") })
 	}
 }

@@ -176,7 +176,8 @@ make_php() {
 		  SetHandler application/x-httpd-php
 		</FilesMatch>
 	CONF
-	finish php:8.2-apache "$("$(find_program apache2)" -v | head -n 1)" 'CMD ["apache2", "-DFOREGROUND", "-f", "/etc/apache2.conf"]'
+	finish php:8.2-apache "$("$(find_program apache2)" -v | head -n 1)" 'ENV PHP_INI_SCAN_DIR=/usr/local/etc/php/conf.d' \
+		'CMD ["apache2", "-DFOREGROUND", "-f", "/etc/apache2.conf"]'
 }
 
 make_php_fpm() {

@@ -12,7 +12,7 @@ upstream:
 
 store:
   type: redis
-  key_prefix: "shop:"
+  key_prefix: "shop:production:"
   redis: {url: "redis://idemproxy-redis:6379/0", require_noeviction: true}
 
 defaults:
