@@ -15,7 +15,7 @@ upstream:
 
 store:
   type: redis
-  key_prefix: "tenants:idem:"
+  key_prefix: "tenants:production:"
   redis:
     url_file: ${REDIS_URL_FILE:-/run/secrets/redis-url}
     require_noeviction: true

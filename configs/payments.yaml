@@ -17,7 +17,7 @@ upstream:
 
 store:
   type: postgres
-  key_prefix: "payments:idem:"
+  key_prefix: "payments:production:"
   postgres:
     url: ${POSTGRES_URL:-postgres://postgres:5432/payments?sslmode=verify-full}
     username: payments

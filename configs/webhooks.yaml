@@ -15,7 +15,7 @@ upstream:
 
 store:
   type: redis
-  key_prefix: "webhooks:"
+  key_prefix: "webhooks:production:"
   redis:
     url: ${REDIS_URL:-redis://redis:6379/0}
 

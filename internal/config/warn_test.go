@@ -115,9 +115,9 @@ func TestWarnings(t *testing.T) {
 		"address as the identity":     {"routes: [{name: a, path: /a, identity_header: X-Forwarded-For}]", []string{"1:47: warning: routes[0].identity_header: is an address"}},
 		"lookup without the identity": {lookup("/l?ref={reference}"), []string{"1:184: warning: routes[0].reconcile.url: does not carry the path account"}},
 		"lookup with the identity":    {lookup("/{account}/l?ref={reference}"), nil},
-		"Redis without prefix":        {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this redis"}},
+		"Redis without prefix":        {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services or environments share this redis"}},
 		"Redis with prefix":           {"store: {type: redis, key_prefix: 'idem:'}\nroutes: [{name: a, path: /a}]", nil},
-		"PostgreSQL without prefix":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services share this postgres"}},
+		"PostgreSQL without prefix":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services or environments share this postgres"}},
 		"PostgreSQL with own table":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d', table: a.b}}\nroutes: [{name: a, path: /a}]", nil},
 		"no routes":                   {"routes: []", []string{"1:9: warning: routes: no routes are configured"}},
 	} {

@@ -24,13 +24,14 @@ func withUser(t *testing.T, server *testenv.RedisServer, changes ...any) redisst
 		t.Fatal("docs/operations/stores.md has no ACL SETUSER line")
 	}
 	line, _, _ := strings.Cut(rest, "\n")
+	words := strings.Fields(strings.Replace(line, "~payments:production:", "~"+prefix, 1))
 	args := []any{"acl", "setuser"}
-	for _, word := range strings.Fields(line) {
+	for _, word := range words {
 		args = append(args, word)
 	}
 	must(t, server.Client().Do(t.Context(), append(args, changes...)...).Err())
 	c := configFor(server.Addr())
-	c.Username, c.Password = "idemproxy", "PASSWORD"
+	c.Username, c.Password = words[0], "PASSWORD"
 	return c
 }
 
@@ -128,7 +129,7 @@ func TestCheck(t *testing.T) {
 	}
 	set := func(name, value string) { must(t, server.Client().ConfigSet(t.Context(), name, value).Err()) }
 	check("INFO not permitted", []string{"does not report its maxmemory-policy (NOPERM", "no index of unfinished keys, because the user lacks +info"}, false, true)
-	server.Do("acl", "setuser", "idemproxy", "+info")
+	server.Do("acl", "setuser", c.Username, "+info")
 	check("no AOF, and CONFIG not permitted", []string{"AOF persistence turned off"}, true, true)
 	set("appendonly", "yes")
 	check("noeviction", nil, true, true)
