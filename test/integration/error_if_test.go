@@ -304,7 +304,7 @@ func TestGRPCRecipe(t *testing.T) {
 	for _, row := range rows {
 		listed = append(listed, row[slices.Index(header, "reference")])
 	}
-	if slices.Sort(listed); !slices.Equal(listed, []string{"13", "15", "2", "4"}) {
-		t.Errorf("got the failed calls %q, want those with the codes 2, 4, 13, and 15", listed)
+	if slices.Sort(listed); !slices.Equal(listed, []string{"13", "14", "15", "2", "4"}) {
+		t.Errorf("got the failed calls %q, want those with the codes 2, 4, 13, 14, and 15", listed)
 	}
 }

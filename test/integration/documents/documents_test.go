@@ -99,6 +99,7 @@ var untested = []string{
 	"docs/guides/reverse-proxies.md: yaml untested: TestAbandonedFormBehindProxies runs it",
 	"docs/guides/systemd.md: sh untested: it installs; test/deploy/systemd checks the unit",
 	"docs/guides/systemd.md: sh untested: it needs systemd; test/deploy/systemd runs it",
+	"docs/guides/webhooks.md: sh untested: TestProcedures runs it beside other events",
 	"docs/operations/stores.md: sql untested: TestPostgresAlternatingUsers runs it",
 }
 
@@ -115,6 +116,9 @@ until curl -fs http://127.0.0.1:9090/readyz; do sleep 0.1; done
 curl -fs http://127.0.0.1:8080/payments -H 'X-Account: acme' -H 'Idempotency-Key: order-1' -d '{"amount": 1}'
 `
 
+// exampleHash is the key_hash in the documents' examples.
+const exampleHash = "47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"
+
 // setupScripts maps each document to a script that sets up any state the document assumes but
 // doesn't show. If a script creates a file named key_hash, the file's contents replace the example
 // key hash in the document.
@@ -123,19 +127,19 @@ var setupScripts = map[string]string{
 echo '{upstream: {url: "http://127.0.0.1:3000"}, routes: [{name: payments, path: /payments}]}' >idemproxy.yaml
 idemproxy serve -c idemproxy.yaml
 `,
-	// This script starts a slow payment that stays in progress. It also enables the control API so
-	// that the payment can be inspected.
+	// This script lets a payment time out. It also enables the control API so that the payment can
+	// be inspected.
 	"docs/reference/control-api.md": `
 head -c 32 /dev/urandom | base64 >/run/secrets/idem-control
 cat >idemproxy.yaml <<END
-upstream: {url: "http://127.0.0.1:3000"}
+upstream: {url: "http://127.0.0.1:3000", response_timeout: 1s}
 control: {listen: "127.0.0.1:9091", token_file: /run/secrets/idem-control}
 routes: [{name: payments, path: /payments}]
 END
 idemproxy demo --api 127.0.0.1:3000
 idemproxy serve -c idemproxy.yaml
-curl -s 'http://127.0.0.1:8080/payments?slow=30s' -H 'Idempotency-Key: order-17' -d '{"amount": 1}' >slow 2>&1 &
-until idemproxy keys list -c idemproxy.yaml --control http://127.0.0.1:9091 --token-file /run/secrets/idem-control --json | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash; do sleep 0.1; done
+curl -s 'http://127.0.0.1:8080/payments?slow=30s' -H 'Idempotency-Key: order-17' -d '{"amount": 1}'
+until idemproxy keys list --state unknown -c idemproxy.yaml --control http://127.0.0.1:9091 --token-file /run/secrets/idem-control --json | grep -oE '"key_hash": ?"[^"]+"' | cut -d '"' -f 4 | grep . >key_hash; do sleep 0.1; done
 `,
 	// This script makes Redis lose the payment's key, and retries the payment, so that the page
 	// finds a real duplicate.
@@ -162,8 +166,8 @@ curl -fs http://127.0.0.1:8080/payments -H 'X-Account: acme' -H 'Idempotency-Key
 	"docs/operations/upgrades.md": redisProxySetup,
 	"docs/operations/backups.md":  redisProxySetup,
 	"docs/operations/running.md": `
-head -c 32 /dev/urandom | base64 >/run/secrets/idem-k1
-head -c 32 /dev/urandom | base64 >/run/secrets/idem-k2
+head -c 32 /dev/urandom | base64 >/run/secrets/payments-k1
+head -c 32 /dev/urandom | base64 >/run/secrets/payments-k2
 cat >idemproxy.yaml <<END
 upstream: {url: "http://127.0.0.1:3000"}
 routes: [{name: payments, path: /payments}]
@@ -210,7 +214,7 @@ func runDocument(t *testing.T, name string) {
 	if script := setupScripts[name]; script != "" {
 		s.run(block{pos: "setup for " + name, text: script})
 		if hash, err := os.ReadFile(filepath.Join(s.dir, "key_hash")); err == nil {
-			s.replacements["47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"] = strings.TrimSpace(string(hash))
+			s.replacements[exampleHash] = strings.TrimSpace(string(hash))
 		}
 	}
 	for _, b := range codeBlocks(t, name) {

@@ -175,6 +175,9 @@ func (s *session) run(b block) {
 	for line := range strings.Lines(s.substitute(b.text)) {
 		trimmed, _, _ := strings.Cut(line, " #")
 		trimmed = strings.TrimSpace(trimmed)
+		if variable, ok := strings.CutPrefix(trimmed, "export "); ok {
+			s.env = append(s.env, variable) // for later blocks, as in the reader's terminal
+		}
 		if !serverCommandRE.MatchString(trimmed) {
 			pending.WriteString(line)
 			continue
@@ -189,6 +192,13 @@ func (s *session) run(b block) {
 	}
 }
 
+// answerYes is a Python program that runs its arguments with a terminal as standard input, on which
+// the reader has typed "y".
+const answerYes = `import os, subprocess, sys
+keyboard, terminal = os.openpty()
+os.write(keyboard, b"y\n")
+sys.exit(subprocess.call(sys.argv[1:], stdin=terminal))`
+
 func (s *session) execute(b block, script string, out *strings.Builder) {
 	if strings.TrimSpace(script) == "" {
 		return
@@ -200,6 +210,9 @@ func (s *session) execute(b block, script string, out *strings.Builder) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
 	defer cancel()
 	cmd := s.command(ctx, script)
+	if strings.Contains(script, "keys purge") && !strings.Contains(script, "--yes") {
+		cmd.Path, cmd.Args = testenv.RequireProgram(s.t, "python3"), append([]string{"python3", "-c", answerYes}, cmd.Args...)
+	}
 	var combined bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &combined, &combined
 	err := cmd.Run()

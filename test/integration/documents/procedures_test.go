@@ -1,0 +1,274 @@
+//go:build unix
+
+package documents
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"idemproxy/test/support/testenv"
+)
+
+const runbook = "docs/operations/unknown-outcomes.md"
+
+// A procedure is a documented way to free, resolve, or purge keys. Its lists name operations of the
+// incident, in their order.
+type procedure struct {
+	name     string
+	document string
+	steps    []string // a part of each block or command to run, in order
+	edits    []string // pairs of a text and its replacement, where the page asks for one
+	hashOf   string   // the operation whose key_hash replaces the placeholder
+	routes   string   // ownRoutes by default
+	search   func(reference string, found []operation) any
+	output   string // text that the last step prints
+	fails    bool   // the last step exits with an error
+
+	executed   []string // the retries that reach the service
+	answered   []string // the retries that get the operator's answer
+	duplicated []string // the orders that the procedure is meant to repeat
+}
+
+// The steps of the runbook, and the keys that its script answers as written.
+var (
+	checkSteps     = []string{"${MIN_AGE:-1h}", "import csv"}
+	runbookSteps   = append(slices.Clip(checkSteps), "--from-file checked.csv")
+	scriptExecutes = []string{"lost request", "500"}
+	scriptAnswers  = []string{
+		"lost response", "another lost response", "500 after acting", "old key of a paid order", "other client's lost response",
+	}
+)
+
+var procedures = []procedure{
+	{name: "runbook", document: runbook, steps: runbookSteps, executed: scriptExecutes, answered: scriptAnswers},
+	{
+		name: "runbook with one route", document: runbook, steps: runbookSteps, routes: oneRoute,
+		executed: scriptExecutes, answered: scriptAnswers,
+	},
+	{
+		name: "runbook in a container", document: runbook, steps: []string{"--older-than 1h", "import csv", "--from-file -"},
+		edits:    []string{"docker compose exec -T app-idemproxy /idemproxy", "IDEMPROXY_CONFIG=idemproxy.yaml idemproxy", "--older-than 1h", "--older-than 1ms"},
+		executed: scriptExecutes, answered: scriptAnswers,
+	},
+	{
+		name: "runbook with an ID in the path", document: runbook, steps: runbookSteps, routes: oneRoute,
+		edits:    []string{`REQUEST = r"POST /payments"`, `REQUEST = r"POST /orders/[^/]+/pay"`},
+		executed: []string{"ID in the path"},
+	},
+	{
+		name: "runbook with a route", document: runbook, steps: runbookSteps,
+		edits:    []string{`REQUEST = r"POST /payments"`, `REQUEST = r"POST /.*"`, "ROUTE = None", `ROUTE = "payments"`},
+		executed: scriptExecutes, answered: scriptAnswers,
+	},
+	{
+		name: "runbook with selected causes", document: runbook, steps: runbookSteps, routes: oneRoute,
+		edits:    []string{"SELECTED = []", `SELECTED = ["200 error_if", "403"]`},
+		executed: []string{"lost request", "500", "error in 200"}, answered: scriptAnswers,
+	},
+	{
+		name: "runbook with a failing search", document: runbook, steps: runbookSteps,
+		search: func(reference string, found []operation) any {
+			if reference == "inv-2" {
+				return nil
+			}
+			return workingSearch(reference, found)
+		},
+		executed: scriptExecutes, answered: scriptAnswers[1:],
+	},
+	{
+		name: "runbook without credentials", document: runbook, steps: checkSteps,
+		search: func(reference string, _ []operation) any { return workingSearch(reference, nil) },
+		fails:  true, output: "The search cannot find inv-0.",
+	},
+	{
+		name: "runbook with the key as the reference", document: runbook, steps: checkSteps,
+		routes: strings.Replace(oneRoute, "}", ", reference: {header: Idempotency-Key}}", 1),
+		edits:  []string{`KNOWN = "inv-0"`, `KNOWN = "order-1"`}, // as the proxy logged it
+		fails:  true, output: "The search cannot find order-1.",
+	},
+	{
+		name: "runbook explains blank rows", document: runbook, steps: checkSteps,
+		output: "re-1 500 left blank: the search doesn't cover POST /refunds on the route refunds",
+	},
+
+	{
+		name: "one executed key", document: runbook, steps: []string{"--hash HASH --executed"}, hashOf: "lost response",
+		answered: []string{"lost response"},
+	},
+	{
+		name: "one key that was not executed", document: runbook, steps: []string{"--hash HASH --not-executed"}, hashOf: "lost request",
+		executed: []string{"lost request"},
+	},
+	{name: "one response", document: runbook, steps: []string{"--as 201"}, answered: []string{"another lost response"}},
+	{name: "tutorial", document: "docs/getting-started.md", steps: []string{"--as 201"}, answered: []string{"lost response"}},
+	{
+		name: "control API", document: "docs/reference/control-api.md", steps: []string{"/api/keys/resolve"}, hashOf: "lost request",
+		executed: []string{"lost request"},
+	},
+
+	{
+		name: "help: release", document: "docs/reference/cli.md", steps: []string{"'X-Account: a' --not-executed"},
+		executed: []string{"lost request"},
+	},
+	{
+		name: "help: release a refund with its payment's key", document: "docs/reference/cli.md", steps: []string{"'X-Account: a' --not-executed"},
+		edits: []string{"--route payments", "--route refunds"}, fails: true, output: "of route payments, not refunds",
+	},
+	{name: "help: record", document: "docs/reference/cli.md", steps: []string{"--as 201"}, answered: []string{"lost request"}},
+	{
+		name: "help: purge a key", document: "docs/reference/cli.md", steps: []string{"purge -c idemproxy.yaml --route payments --key"},
+		executed: []string{"lost request"},
+	},
+	{
+		name: "help: purge unknown outcomes", document: "docs/reference/cli.md", steps: []string{"--older-than 2d"},
+		edits:      []string{"--older-than 2d", "--older-than 1ms"},
+		executed:   []string{"lost response", "another lost response", "lost request", "second of two keys", "other client's lost response"},
+		duplicated: []string{"lost response", "another lost response", "other client's lost response"},
+	},
+
+	{
+		name: "erase a record", document: "docs/faq.md", steps: []string{"keys purge -c"},
+		executed: []string{"success"}, duplicated: []string{"success"},
+	},
+	{
+		name: "after a restore of the upstream", document: "docs/operations/backups.md", steps: []string{"keys purge -c"}, hashOf: "success",
+		executed: []string{"success"}, duplicated: []string{"success"},
+	},
+	{name: "flood by status", document: "docs/operations/troubleshooting.md", steps: []string{"--status 404"}, executed: []string{"flood with 404"}},
+	{
+		name: "flood by size", document: "docs/operations/troubleshooting.md", steps: []string{"size_bytes"},
+		executed: []string{"flood with 200"}, duplicated: []string{"flood with 200"},
+	},
+	{
+		name: "one event", document: "docs/guides/webhooks.md", steps: []string{"keys purge"}, hashOf: "event", output: "[y/N]",
+		executed: []string{"event"}, duplicated: []string{"event"},
+	},
+	{
+		name: "all events", document: "docs/guides/webhooks.md", steps: []string{"--since 2h"}, output: "select 2 keys",
+		executed: []string{"event", "another event"}, duplicated: []string{"event", "another event"},
+	},
+}
+
+// TestProcedures runs each procedure beside bystanders. Every client then retries, and only the
+// intended keys may have changed.
+func TestProcedures(t *testing.T) {
+	t.Parallel()
+	for _, program := range []string{"curl", "jq", "python3"} {
+		testenv.RequireProgram(t, program)
+	}
+	for _, p := range procedures {
+		t.Run(p.name, func(t *testing.T) {
+			t.Parallel()
+			in := newIncident(t, cmp.Or(p.routes, ownRoutes))
+			p.run(in)
+			executed, answered, duplicated := in.production.retryAll(t)
+			want := func(what string, got, want []string) {
+				if !slices.Equal(got, want) {
+					t.Errorf("%s: got %q, want %q", what, got, want)
+				}
+			}
+			want("retries that were executed", executed, p.executed)
+			want("retries that got an operator's answer", answered, p.answered)
+			want("orders that took effect twice", duplicated, p.duplicated)
+			executed, answered, _ = in.staging.retryAll(t)
+			want("changed keys of staging", append(executed, answered...), nil)
+		})
+	}
+}
+
+// run follows the procedure in production.
+func (p procedure) run(in *incident) {
+	shop := in.production
+	shop.mu.Lock()
+	if p.search != nil {
+		shop.search = p.search
+	}
+	hash := shop.hashes[p.hashOf]
+	shop.mu.Unlock()
+	edit := strings.NewReplacer(append(slices.Clip(p.edits), "--hash HASH", "--hash "+hash, exampleHash, hash, "'X-Account: a'", "'X-Account: acme'")...)
+	in.env = append(in.env, "MIN_AGE=1ms")
+
+	for i, step := range p.steps {
+		b := instruction(in.t, p.document, step)
+		b.text = edit.Replace(b.text)
+		if export, rest, _ := strings.Cut(b.text, "\n"); strings.HasSuffix(export, ">failed.csv") {
+			in.run(block{pos: b.pos, text: export})
+			shop.send(in.t, freshFailure)
+			b.text = rest
+		}
+		if b.lang == "python" {
+			b.text = fmt.Sprintf("python3 - <<'END'\n%sEND", b.text)
+		}
+		if p.fails && i == len(p.steps)-1 {
+			b.text = fmt.Sprintf("if {\n%s\n}; then exit 1; fi", b.text)
+		}
+		in.run(b)
+	}
+	if !strings.Contains(in.output, p.output) {
+		in.t.Errorf("got the output\n%s\nwant %q", in.output, p.output)
+	}
+}
+
+// changeRE matches a documented command that changes keys, in a block, an example, or a code span.
+// It leaves out synopses such as "--from-file FILE".
+var changeRE = regexp.MustCompile("idemproxy keys (?:resolve|purge) (?:-c|--from-file -|--hash)(?:\\\\\n|[^`\n])*|:9091/api/keys/resolve")
+
+func readDocument(t *testing.T, name string) string {
+	t.Helper()
+	content, err := os.ReadFile(filepath.Join(root, name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(content)
+}
+
+// instruction returns the document's first code block that contains text, or else its first such
+// command that changes keys.
+func instruction(t *testing.T, name, text string) block {
+	t.Helper()
+	candidates := codeBlocks(t, name)
+	for _, command := range changeRE.FindAllString(readDocument(t, name), -1) {
+		candidates = append(candidates, block{pos: name, lang: "sh", text: command})
+	}
+	i := slices.IndexFunc(candidates, func(b block) bool { return strings.Contains(b.text, text) })
+	if i < 0 {
+		t.Fatalf("%s has no instruction with %q", name, text)
+	}
+	return candidates[i]
+}
+
+// TestEveryProcedureIsTested requires a row in procedures for each command that changes keys.
+func TestEveryProcedureIsTested(t *testing.T) {
+	for _, name := range documents(t) {
+		var tested string
+		for _, p := range procedures {
+			for _, step := range p.steps {
+				if p.document == name {
+					tested += instruction(t, name, step).text
+				}
+			}
+		}
+		for _, command := range changeRE.FindAllString(readDocument(t, name), -1) {
+			if !strings.Contains(tested, command) {
+				t.Errorf("%s: no row of procedures runs %s", name, command)
+			}
+		}
+	}
+}
+
+// TestEncryptionKeyIsNeverReplaced pastes the command twice, as the operator of a second service
+// might.
+func TestEncryptionKeyIsNeverReplaced(t *testing.T) {
+	t.Parallel()
+	create := instruction(t, "docs/operations/stores.md", "/dev/urandom")
+	newSession(t).run(block{
+		pos:  create.pos,
+		text: fmt.Sprintf("%scp /run/secrets/* first\n%s || true\ncmp /run/secrets/* first", create.text, strings.TrimSpace(create.text)),
+	})
+}
