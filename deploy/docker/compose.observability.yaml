@@ -1,6 +1,6 @@
 # Adds Prometheus with the alerts and Grafana with the dashboard to compose.ha.yaml or compose.postgres.yaml:
 #
-#   docker compose -f deploy/docker/compose.ha.yaml -f deploy/docker/compose.observability.yaml up
+#   docker compose -p idemproxy-example-ha -f deploy/docker/compose.ha.yaml -f deploy/docker/compose.observability.yaml up
 #
 #   http://127.0.0.1:3001/d/idemproxy   the dashboard (read-only, no login)
 #   http://127.0.0.1:9092/alerts        the alerts; to route them, configure `alerting` in prometheus.yml

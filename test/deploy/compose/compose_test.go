@@ -101,13 +101,17 @@ func TestProjectServices(t *testing.T) {
 	}
 }
 
-// With a fixed name, the `up` of one copy would replace the containers of another.
-func TestProjectsAreNamedAfterTheirDirectory(t *testing.T) {
+// With a fixed name, the `up` of one copy would replace the containers of another. In the
+// checkout, the directory's name is too common, so the file's command must name the project.
+func TestProjectNames(t *testing.T) {
 	for file, want := range map[string]string{
 		"compose.yaml": "docker", "compose.ha.yaml": "docker", "compose.postgres.yaml": "docker", "legacy/compose.yaml": "legacy",
 	} {
 		if got := load(t, []string{file}).Name; got != want {
 			t.Errorf("%s: got the project name %q, want %q", file, got, want)
+		}
+		if !regexp.MustCompile(`docker compose -p idemproxy-example\S* -f deploy/docker/` + file).MatchString(read(t, dockerDir+file)) {
+			t.Errorf("%s shows no command that names its project", file)
 		}
 	}
 }

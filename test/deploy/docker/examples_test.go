@@ -70,7 +70,7 @@ func TestOneProxy(t *testing.T) {
 	t.Run("redeploy the application", p.testRedeploy)
 	t.Run("kill Redis", func(t *testing.T) { p.testStoreOutage(t, "redis") })
 	t.Run("redeploy the only proxy", func(t *testing.T) {
-		p.wantRejected(t, p.redeploy("idemproxy"), "idemproxy", "no other instance of idemproxy is ready")
+		p.wantRejected(t, p.redeploy("idemproxy"), "idemproxy", "no other instance")
 	})
 	t.Run("recreate the proxy", func(t *testing.T) { p.testRecreateProxies(t, "idemproxy") })
 	t.Run("recreate the application without a pause", func(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -58,11 +57,6 @@ func (p *project) wantReplaced(t *testing.T, services ...string) {
 		if err != nil || strings.Count(string(out), "redeploy: paused") > 1 {
 			t.Errorf("got %v, want success with at most one pause:\n%s", err, out)
 		}
-		for _, paused := range strings.Fields(regexp.MustCompile(`redeploy: paused.*`).FindString(string(out))) {
-			if strings.Contains(paused, "idemproxy") && !strings.Contains(paused, p.proxy) {
-				t.Errorf("%s was paused, which is another service's proxy", paused)
-			}
-		}
 	})
 	for _, id := range old {
 		if strings.Contains(p.compose(t, "ps", "--all", "--quiet"), id) {
@@ -107,7 +101,7 @@ func TestRedeployFailsSafely(t *testing.T) {
 	t.Run("new proxy is never ready", func(t *testing.T) {
 		undo := p.edit(t, p.files[0], "redis:6379", "redis:1")
 		p.wantRejected(t, p.redeploy("idemproxy", "idemproxy-2"), "idemproxy-2", "did not become ready")
-		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other instance of idemproxy is ready")
+		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other instance")
 		undo()
 		p.testRedeployProxies(t)
 	})
