@@ -45,6 +45,7 @@ const (
 	tagCookie = 'c'
 	tagBody   = 'b'
 	tagJSON   = 'j' // body compared as canonical JSON
+	tagXML    = 'x' // digest of a body that is compared as XML
 	tagForm   = 'f' // body compared as a URL-encoded form
 	tagParts  = 'd' // body compared as a multipart form
 )
@@ -108,12 +109,18 @@ func withoutSession(path string, header Header) string {
 	return before + strings.TrimLeftFunc(after, func(c rune) bool { return c != ';' && c != '/' })
 }
 
-// writeParsedBody hashes the body as JSON or as a form, according to f.Body. It returns false if
+// writeParsedBody hashes the body as JSON, XML, or a form, according to f.Body. It returns false if
 // the body must be hashed verbatim instead.
 func (f *FingerprintRule) writeParsedBody(h hash.Hash, req selector.Request) bool {
 	if f.Body == BodyJSON {
 		if value, ok := selector.CanonicalJSON(req.Body, slices.DeleteFunc(slices.Clone(f.Ignore), isField)); ok {
 			writeBytes(h, tagJSON, value)
+			return true
+		}
+	}
+	if f.Body == BodyXML {
+		if digest := sha256.New(); req.XML().Encode(digest, f.Ignore) {
+			writeBytes(h, tagXML, digest.Sum(nil))
 			return true
 		}
 	}

@@ -53,8 +53,8 @@ func TestReleaseIfJSON(t *testing.T) {
 		"gzip bomb":            {"gzip", gzipped(later + strings.Repeat(" ", 1<<20)), false},
 	} {
 		header := textproto.MIMEHeader{"Content-Encoding": strings.Fields(tc.encoding)}
-		if got := rule.ReleasesResponse(header, nil, []byte(tc.body)); got != tc.want {
-			t.Errorf("%s: ReleasesResponse = %v, want %v", name, got, tc.want)
+		if got := rule.Examine(policy.Response{Header: header, Body: []byte(tc.body)}).ReleaseIf; got != tc.want {
+			t.Errorf("%s: ReleaseIf = %v, want %v", name, got, tc.want)
 		}
 	}
 }
@@ -77,10 +77,15 @@ func TestReleaseIfHeader(t *testing.T) {
 		{"0", "8", false},
 	} {
 		header, trailer := textproto.MIMEHeader{"Grpc-Status": strings.Fields(tc.header)}, textproto.MIMEHeader{"Grpc-Status": strings.Fields(tc.trailer)}
-		if got := rule.ReleasesResponse(header, trailer, nil); got != tc.want {
-			t.Errorf("header %q, trailer %q: ReleasesResponse = %v, want %v", tc.header, tc.trailer, got, tc.want)
+		if got := rule.Examine(policy.Response{Header: header, Trailer: trailer}).ReleaseIf; got != tc.want {
+			t.Errorf("header %q, trailer %q: ReleaseIf = %v, want %v", tc.header, tc.trailer, got, tc.want)
 		}
 	}
+}
+
+// isError reports whether a 200 matches the rule's error_if.
+func isError(rule *policy.Rule, header, trailer policy.Header, body []byte) bool {
+	return rule.Examine(policy.Response{Status: 200, Header: header, Trailer: trailer, Body: body}).ErrorIf
 }
 
 func TestErrorIfWithoutEquals(t *testing.T) {
@@ -90,10 +95,10 @@ func TestErrorIfWithoutEquals(t *testing.T) {
 		`true`: true, `-1`: true, `["db", 1]`: true, `[null]`: true, `{"code": 0}`: true,
 	} {
 		quoted := strconv.Quote(value)
-		inBody := rule.MatchesErrorIf(nil, nil, []byte(`{"error": `+value+`}`))
-		inString := rule.MatchesErrorIf(nil, nil, []byte(`{"error": `+quoted+`}`))
-		inHeader := rule.MatchesErrorIf(headers("X-Error: "+value), nil, nil)
-		inTrailer := rule.MatchesErrorIf(nil, headers("X-Error: "+value), nil)
+		inBody := isError(&rule, nil, nil, []byte(`{"error": `+value+`}`))
+		inString := isError(&rule, nil, nil, []byte(`{"error": `+quoted+`}`))
+		inHeader := isError(&rule, headers("X-Error: "+value), nil, nil)
+		inTrailer := isError(&rule, nil, headers("X-Error: "+value), nil)
 		if inBody != want || inString != want || inHeader != want || inTrailer != want {
 			t.Errorf("%s: got %t in the body, %t in a string, %t in a header, and %t in a trailer, want %t",
 				value, inBody, inString, inHeader, inTrailer, want)
@@ -102,7 +107,7 @@ func TestErrorIfWithoutEquals(t *testing.T) {
 	for _, body := range []string{
 		``, `{}`, `{"error": ""}`, `{"error": [ ]}`, `{"data": {"error": 1}}`, `[{"error": 1}]`, `{"error": 0, "error": 1}`, `{"error": 1`,
 	} {
-		if rule.MatchesErrorIf(headers("X-Error: "), nil, []byte(body)) {
+		if isError(&rule, headers("X-Error: "), nil, []byte(body)) {
 			t.Errorf("%s matches", body)
 		}
 	}

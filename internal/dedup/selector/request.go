@@ -15,6 +15,23 @@ type Request struct {
 	Target string               // path and query as forwarded, byte for byte
 	Header textproto.MIMEHeader // may be nil
 	Body   []byte
+
+	xml *XML // nil unless WithXML has parsed Body
+}
+
+// WithXML returns a copy of req that keeps its body's XML, so that all selectors share one parse.
+// Call it again after a change of the body.
+func (req Request) WithXML() Request {
+	req.xml = ParseXML(req.Header, req.Body)
+	return req
+}
+
+// XML returns the body's XML. Unless req comes from WithXML, each call parses the body.
+func (req Request) XML() *XML {
+	if req.xml == nil {
+		return ParseXML(req.Header, req.Body)
+	}
+	return req.xml
 }
 
 // MethodOverrides lists the canonical names of the headers that many frameworks use to override the

@@ -1,7 +1,7 @@
 // Package selector extracts values from HTTP requests: headers, cookies, query parameters, path
-// wildcards, form fields, and JSON fields. [Selector.Find] is the main entry point. The parsers
-// behind it are exported so that fingerprints and response conditions read their input in the same
-// way.
+// wildcards, form fields, and values in JSON and XML. [Selector.Find] is the main entry point. The
+// parsers behind it are exported so that fingerprints and response conditions read their input in
+// the same way.
 //
 // All input is untrusted. Where servers could disagree about a value, the package reports it as
 // ambiguous instead of choosing one interpretation.
@@ -22,6 +22,9 @@ type Selector struct {
 	Header string `yaml:"header"`
 	// JSON is a JSON pointer (RFC 6901) into the body.
 	JSON string `yaml:"json"`
+	// XML is the path of an element or attribute in the body, in a subset of XPath, such as
+	// /Envelope/Body/pay/orderNo.
+	XML string `json:",omitzero" yaml:"xml"`
 	// Query is the name of a query parameter.
 	Query string `yaml:"query"`
 	// Form is the name of a form field in the body.
@@ -34,7 +37,10 @@ type Selector struct {
 }
 
 // InBody reports whether s selects a value from the request body.
-func (s Selector) InBody() bool { return s.JSON != "" || s.Form != "" }
+func (s Selector) InBody() bool { return s.JSON != "" || s.InXML() || s.Form != "" }
+
+// InXML reports whether s selects a value from an XML body.
+func (s Selector) InXML() bool { return s.XML != "" }
 
 // InHeader reports whether s selects a header or a cookie.
 func (s Selector) InHeader() bool { return s.Header != "" || s.Cookie != "" }
@@ -42,7 +48,7 @@ func (s Selector) InHeader() bool { return s.Header != "" || s.Cookie != "" }
 // NeedsBody reports whether s could find a value in the body of a request with the given header.
 func (s Selector) NeedsBody(header textproto.MIMEHeader) bool {
 	if s.Form == "" {
-		return s.JSON != ""
+		return s.InBody()
 	}
 	media, _ := FormType(header)
 	return media == TypeURLEncoded || media == TypeMultipart
@@ -65,6 +71,7 @@ type Kind string
 const (
 	KindHeader Kind = "header"
 	KindJSON   Kind = "json"
+	KindXML    Kind = "xml"
 	KindQuery  Kind = "query"
 	KindForm   Kind = "form"
 	KindCookie Kind = "cookie"
@@ -75,13 +82,14 @@ const (
 // even if the value is absent.
 type Match struct {
 	Kind        Kind
-	Name        string // the selector's name or JSON pointer; lowercase for a header
+	Name        string // the selector's name, JSON pointer, or XML path; lowercase for a header
 	Description string // describes the source in messages, such as "the header X-Event"
 	// may contain any bytes; for KindJSON, it is encoded as described at JSONAt
 	Value     string
 	Present   bool     // the request has a nonempty value
 	Ambiguous bool     // the value is repeated, malformed, or too large
-	Repeated  []string // all values, if there are several
+	Repeated  []string // all values, if there are several; not set for KindXML
+	Trimmed   bool     // the request has white space around Value; set only for KindXML
 }
 
 // Absent reports whether the request certainly lacks the value.
@@ -100,6 +108,12 @@ func (s Selector) Find(pattern string, req Request) Match {
 		m.Value, m.Ambiguous = JSONAt(req.Body, s.JSON)
 		m.Present = strings.TrimPrefix(m.Value, `"`) != ""
 		return m
+	case s.XML != "":
+		v := req.XML().Value(s.XML)
+		return Match{
+			Kind: KindXML, Name: s.XML, Description: "the XML value " + s.XML,
+			Value: v.Text, Present: v.Text != "", Ambiguous: v.Ambiguous, Trimmed: v.Trimmed,
+		}
 	case s.Cookie != "":
 		m := Match{Kind: KindCookie, Name: s.Cookie, Description: fmt.Sprintf("the cookie %q", s.Cookie)}
 		if strings.HasSuffix(s.Cookie, "*") {

@@ -35,8 +35,13 @@ func NewParsers() *Parsers {
 
 // Do calls parse once the limit allows it. parse may read r's target and header, and bodySize bytes
 // of its body. It must not call Do, or wait for a client or a server.
-func (p *Parsers) Do(r *http.Request, bodySize int, parse func()) {
-	if p != nil && headSize(r)+bodySize > MaxSmallRequest {
+func (p *Parsers) Do(r *http.Request, bodySize int, parse func()) { p.do(headSize(r), bodySize, parse) }
+
+// DoBody is like Do, for a function that reads only a body, such as a response's.
+func (p *Parsers) DoBody(size int, parse func()) { p.do(0, size, parse) }
+
+func (p *Parsers) do(headSize, bodySize int, parse func()) {
+	if p != nil && headSize+bodySize > MaxSmallRequest {
 		semaphore := p.medium
 		if bodySize > maxMediumBody {
 			semaphore = p.large

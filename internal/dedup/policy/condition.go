@@ -1,0 +1,264 @@
+package policy
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json/jsontext"
+	"errors"
+	"fmt"
+	"regexp"
+	"regexp/syntax"
+	"slices"
+	"strconv"
+
+	"idemproxy/internal/dedup/selector"
+)
+
+// A ValueCondition selects responses by one of their values, or by the text of their body. Exactly
+// one field other than Equals must be set. Only error_if allows the patterns.
+type ValueCondition struct {
+	// JSON is a JSON pointer (RFC 6901) to a value in the response body.
+	JSON string `yaml:"json"`
+	// XML is the path of an element or attribute in the response body, such as //Fault/faultcode.
+	XML string `yaml:"xml"`
+	// Header is the name of a response header or trailer, such as grpc-status.
+	Header string `yaml:"header"`
+	// Equals is the value to look for. It is compared as text, so 8 matches 8 and "8", but not 8.0.
+	// Without it, release_if matches any header that is present, and error_if matches any value
+	// except null, false, 0, "", [], and {}.
+	Equals Literal `yaml:"equals"`
+	// BodyMatches is a regular expression (RE2) that only the body of a failure contains.
+	BodyMatches *Pattern `yaml:"body_matches"`
+	// BodyNotMatches is a regular expression (RE2) that the body of every success contains.
+	BodyNotMatches *Pattern `yaml:"body_not_matches"`
+}
+
+// pattern returns the condition's pattern, or nil if it selects a value.
+func (c ValueCondition) pattern() *Pattern { return cmp.Or(c.BodyMatches, c.BodyNotMatches) }
+
+// source names what the condition examines, for use in messages.
+func (c ValueCondition) source() string {
+	switch {
+	case c.BodyMatches != nil:
+		return "a body that matches " + c.BodyMatches.expression.String()
+	case c.BodyNotMatches != nil:
+		return "a body that doesn't match " + c.BodyNotMatches.expression.String()
+	default:
+		return cmp.Or(c.Header, c.JSON, c.XML)
+	}
+}
+
+// A Literal is the text of a string, number, or boolean.
+type Literal string
+
+// UnmarshalText implements encoding.TextUnmarshaler, so that true and false need no quotes.
+func (l *Literal) UnmarshalText(text []byte) error {
+	*l = Literal(text)
+	return nil
+}
+
+// A Pattern is a regular expression in the syntax of package regexp. It can match anywhere in a
+// text.
+type Pattern struct{ expression *regexp.Regexp }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (p *Pattern) UnmarshalText(text []byte) (err error) {
+	if len(text) == 0 {
+		return errors.New(`must not be empty; to match an empty body, use "^$"`)
+	}
+	p.expression, err = regexp.Compile(string(text))
+	if invalid, ok := errors.AsType[*syntax.Error](err); ok {
+		return fmt.Errorf("must be a regular expression in RE2 syntax: %s", invalid.Code)
+	}
+	return err
+}
+
+// MarshalText implements encoding.TextMarshaler.
+func (p Pattern) MarshalText() ([]byte, error) { return p.expression.MarshalText() }
+
+// ReadsResponseBody reports whether a condition of release_if or error_if needs the response's
+// body. Conditions can read uncompressed and gzip bodies.
+func (r *Rule) ReadsResponseBody() bool { return readBody(r.ReleaseIf) || readBody(r.ErrorIf) }
+
+func readBody(conditions []ValueCondition) bool {
+	return slices.ContainsFunc(conditions, func(c ValueCondition) bool { return c.Header == "" })
+}
+
+// A Response is a complete response of the upstream, with its body as it was sent.
+type Response struct {
+	Status          int
+	Header, Trailer Header
+	Body            []byte
+}
+
+// Matches says which of a rule's lists has a condition that matches a response.
+type Matches struct{ ReleaseIf, ErrorIf bool }
+
+// ParsedSize returns the number of bytes that Examine may parse, after any decompression.
+func (r *Rule) ParsedSize(res Response) int {
+	switch {
+	case !r.ReadsResponseBody():
+		return 0
+	case isGzip(res.Header):
+		return max(len(res.Body), int(gzipSize(res.Body)))
+	default:
+		return len(res.Body)
+	}
+}
+
+// Examine applies release_if and error_if to a response. Only a 2xx can match error_if. An
+// unreadable body matches no condition.
+func (r *Rule) Examine(res Response) (m Matches) {
+	e := examination{Response: res}
+	// An ambiguous value never releases a key, because a mistake would let a retry execute the
+	// operation again.
+	m.ReleaseIf = slices.ContainsFunc(r.ReleaseIf, e.releases)
+	m.ErrorIf = res.Status/100 == 2 && slices.ContainsFunc(r.ErrorIf, e.isError)
+	return m
+}
+
+// An examination is a response whose body is decompressed and parsed at most once, when a condition
+// first needs it.
+type examination struct {
+	Response
+	plain, json lazyBytes
+	xml         *selector.XML
+}
+
+type lazyBytes struct {
+	known bool
+	value []byte // nil if the body is unreadable
+}
+
+func (l *lazyBytes) get(compute func() []byte) []byte {
+	if !l.known {
+		l.known, l.value = true, compute()
+	}
+	return l.value
+}
+
+func (e *examination) plainBody() []byte {
+	return e.plain.get(func() []byte { return decompress(e.Header, e.Body, maxDecompressed) })
+}
+
+func (e *examination) jsonBody() []byte {
+	return e.json.get(func() []byte { return unambiguousJSON(e.plainBody()) })
+}
+
+func (e *examination) xmlBody() *selector.XML {
+	if e.xml == nil {
+		e.xml = selector.ParseXML(e.Header, e.plainBody())
+	}
+	return e.xml
+}
+
+// releases reports whether the response matches a condition of release_if.
+func (e *examination) releases(c ValueCondition) bool {
+	switch {
+	case c.JSON != "":
+		return c.matchesJSON(e.jsonBody())
+	case c.XML != "":
+		return e.xmlBody().Value(c.XML).Is(string(c.Equals))
+	default:
+		return e.hasHeader(c, func(string) bool { return true })
+	}
+}
+
+// isError reports whether the response matches a condition of error_if.
+func (e *examination) isError(c ValueCondition) bool {
+	switch {
+	case c.JSON != "":
+		return c.matchesJSON(e.jsonBody())
+	case c.XML != "":
+		return c.findsXMLError(e.xmlBody())
+	case c.pattern() != nil:
+		return e.matchesPattern(c)
+	default:
+		return e.hasHeader(c, isErrorValue)
+	}
+}
+
+// hasHeader reports whether the response matches a header condition. A condition without Equals
+// matches the values that satisfy anyValue.
+func (e *examination) hasHeader(c ValueCondition, anyValue func(string) bool) bool {
+	values := slices.Concat(e.Header.Values(c.Header), e.Trailer.Values(c.Header))
+	if c.Equals == "" {
+		return slices.ContainsFunc(values, anyValue)
+	}
+	return slices.Equal(slices.Compact(values), []string{string(c.Equals)})
+}
+
+// matchesPattern reports whether the response matches body_matches or body_not_matches. An empty
+// body matches only with the status 200, because it is normal for a 201, 202, or 204.
+func (e *examination) matchesPattern(c ValueCondition) bool {
+	body := e.plainBody()
+	isNormallyEmpty := len(body) == 0 && e.Status != 200
+	if body == nil || isNormallyEmpty {
+		return false
+	}
+	text, err := selector.DecodeText(e.Header, body)
+	return err == nil && c.pattern().expression.Match(text) == (c.BodyMatches != nil)
+}
+
+// findsXMLError reports whether any value at the condition's path reports an error. Like a nonempty
+// JSON object, an element with children but no single text does so if Equals is not set.
+func (c ValueCondition) findsXMLError(document *selector.XML) bool {
+	for v := range document.Values(c.XML) {
+		isStructure := v.Ambiguous || v.HasChildren && v.Text == ""
+		if c.matchesText(v.Text) || isStructure && c.Equals == "" {
+			return true
+		}
+	}
+	return false
+}
+
+// matchesJSON reports whether document has the condition's value. Only error_if allows a JSON
+// condition without Equals.
+func (c ValueCondition) matchesJSON(document []byte) bool {
+	value, _ := selector.JSONValueAt(document, c.JSON)
+	switch value.Kind() {
+	case '"':
+		text, err := jsontext.AppendUnquote(nil, value)
+		return err == nil && c.matchesText(string(text))
+	case '0', 't', 'f':
+		return c.matchesText(string(value))
+	case '{', '[':
+		return c.Equals == "" && len(bytes.TrimSpace(value[1:len(value)-1])) > 0
+	default:
+		return false
+	}
+}
+
+func (c ValueCondition) matchesText(text string) bool {
+	if c.Equals == "" {
+		return isErrorValue(text)
+	}
+	return Literal(text) == c.Equals
+}
+
+// isErrorValue reports whether text differs from the values that a success has in its error field.
+func isErrorValue(text string) bool {
+	number, err := strconv.ParseFloat(text, 64)
+	isZero := err == nil && number == 0
+	return !isZero && !slices.Contains([]string{"", "null", "false", "[]", "{}"}, text)
+}
+
+// MaxGuessedBody is the size, in bytes, of the largest body that SeemsToReportError examines, both
+// before and after decompression.
+const MaxGuessedBody = 16 << 10
+
+// SeemsToReportError reports whether a response's body has a nonempty top-level member named error
+// or errors, as in JSON-RPC and GraphQL.
+func SeemsToReportError(header Header, body []byte) bool {
+	body = unambiguousJSON(decompress(header, body, MaxGuessedBody))
+	return ValueCondition{JSON: "/error"}.matchesJSON(body) || ValueCondition{JSON: "/errors"}.matchesJSON(body)
+}
+
+// unambiguousJSON returns body if it is a single JSON value with valid UTF-8 and no duplicate
+// names, and otherwise nil.
+func unambiguousJSON(body []byte) []byte {
+	if !jsontext.Value(selector.TrimBOM(body)).IsValid() {
+		return nil
+	}
+	return body
+}
