@@ -12,7 +12,7 @@
 # CI=true or INSTALL_PACKAGES=true, root therefore installs missing packages, without
 # starting or enabling their services. The `stores` group of `make test` is never installed.
 # The `docker` and `kube` groups are never unpacked, because their programs are copied into images.
-# Neither are `forms`, `examples` and `release`, because their programs load files from absolute paths.
+# Neither are `forms`, `examples`, `xml` and `release`, because their programs load files from absolute paths.
 #
 # Like the other scripts, this one must work with bash 3.2, which macOS ships.
 set -euo pipefail
@@ -159,6 +159,21 @@ requirements() {
 			npm npm
 		END
 		;;
+	xml)
+		requirements stores
+		cat <<-END
+			/usr/bin/php php-cli
+			/usr/lib/python3/dist-packages/suds python3-suds
+			/usr/lib/python3/dist-packages/zeep python3-zeep
+			/usr/sbin/mariadbd mariadb-server-core
+			/usr/share/doc/php-mysql php-mysql
+			/usr/share/doc/php-xml php-xml
+			/usr/share/wordpress/index.php wordpress
+			mariadb mariadb-client-core
+			node nodejs
+			npm npm
+		END
+		;;
 	clients)
 		requirements integration
 		cat <<-END
@@ -263,7 +278,7 @@ fetch() {
 		install_packages "$@"
 	elif [ -z "$cache" ]; then
 		log "these packages must be installed: $*; install them, or run again as root with INSTALL_PACKAGES=true"
-		case $group in examples | forms) return 1 ;; *) exit 1 ;; esac # only these two can skip their tests
+		case $group in examples | forms | xml) return 1 ;; *) exit 1 ;; esac # only these can skip their tests
 	else
 		log "unpacking $* under .cache/services"
 		unpack_packages "$@"
@@ -282,7 +297,7 @@ fi
 group=$1
 shift
 cache=$(pwd -P)/.cache/services
-case $group in docker | kube | forms | examples | release) cache= ;; esac # ignore the programs that other groups have unpacked
+case $group in docker | kube | forms | examples | xml | release) cache= ;; esac # ignore the programs that other groups have unpacked
 
 missing=$(missing_packages "$group")
 # shellcheck disable=SC2086 # one argument per package

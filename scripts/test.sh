@@ -42,7 +42,7 @@ packages() {
 runner() {
 	[ ! -e "$1/run.sh" ] || { echo script; return; }
 	case $1 in
-	test/deploy/forms | test/integration/clients | test/integration/differential | test/integration/examples | test/integration/legacy | test/stress/*) echo "${1##*/}" ;;
+	test/deploy/forms | test/integration/clients | test/integration/differential | test/integration/examples | test/integration/legacy | test/integration/xml | test/stress/*) echo "${1##*/}" ;;
 	test/deploy/*) echo deploy ;;
 	test/integration*) echo integration ;;
 	bench*) echo bench ;;
@@ -145,6 +145,12 @@ run_examples() {
 	cp examples/exactly-once/express/package.json .cache/examples
 	npm_install examples .cache/examples
 	go_test examples -parallel 4 "$@"
+}
+
+run_xml() {
+	build
+	npm_install xml .cache/xml soap@1.1.12 pg@8.16.3
+	go_test xml -parallel 3 "$@"
 }
 
 run_deploy() {

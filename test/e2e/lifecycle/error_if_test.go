@@ -123,6 +123,20 @@ func TestErrorIfThatMatchesSuccessesIsNamed(t *testing.T) {
 	}
 }
 
+// PHP answers a crash with an empty 200, or with its own text.
+func TestPlainTextRecipe(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := startRecipe(t, recipe(t, "docs/guides/errors-in-200.md", "Plain text")+"    on_unknown_outcome: at-least-once\n", up)
+	for response, executions := range map[string]int{"OK 17": 1, "ERROR 5": 2, "<b>Fatal error</b>": 2, "": 2} {
+		req := harness.Request{Target: "/order.php", Key: harness.NewKey(), Body: harness.Unique("order_no=")}
+		up.SetHandler(harness.Text(200, response))
+		p.Send(t, req).WantFresh(t, 200)
+		p.Send(t, req)
+		up.WantBodyExecutions(t, req.Body, executions)
+	}
+}
+
 func TestErrorIfIsObserved(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(200, databaseDown),
