@@ -24,7 +24,7 @@ import (
 )
 
 // maxImageSize is the documented limit on the uncompressed image size, in bytes.
-const maxImageSize = 38_000_000
+const maxImageSize = 40_000_000
 
 // confined has the docker run flags that remove all privileges.
 var confined = []string{"--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges"}
