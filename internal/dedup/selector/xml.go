@@ -18,6 +18,10 @@ const (
 	maxXMLDepth = 200
 )
 
+// maxXMLDeclaration limits <?xml …?>, in bytes. The parser quotes an unsupported version in its
+// error, which can take ten times the memory of the body.
+const maxXMLDeclaration = 1 << 10
+
 // xmlSpace lists the characters that XML counts as white space.
 const xmlSpace = " \t\r\n"
 
@@ -41,6 +45,8 @@ type XML struct {
 	Err error
 
 	document *etree.Element // the parent of the root element; nil if there are no values
+	// the values of elements that have children, so that nested matches don't read one text again
+	values map[*etree.Element]XMLValue
 }
 
 // ParseXML parses a body with the given header, whatever its media type. It never fetches or
@@ -53,7 +59,7 @@ func ParseXML(header textproto.MIMEHeader, body []byte) *XML {
 		var document *etree.Element
 		document, err = readXML(header, body)
 		if err == nil {
-			return &XML{document: document}
+			return &XML{document: document, values: map[*etree.Element]XMLValue{}}
 		}
 	}
 	contentType := strings.ToLower(header.Get("Content-Type"))
@@ -126,6 +132,9 @@ func checkMarkup(text []byte) error {
 			_, text, _ = bytes.Cut(markup, []byte("]]>"))
 		case has("?"):
 			_, text, _ = bytes.Cut(markup, []byte("?>"))
+			if has("?xml") && len(markup)-len(text) > maxXMLDeclaration {
+				return errMalformedXML
+			}
 		case has("!DOCTYPE"):
 			text, _ = skipTag(markup)
 			if !bytes.HasPrefix(text, []byte(">")) {

@@ -118,6 +118,7 @@ func TestUnreadableXML(t *testing.T) {
 		"text before":     {"text/xml", "Warning: <a/>", false, errMalformedXML},
 		"text after":      {"text/xml", "<a/>Warning", false, errMalformedXML},
 		"unknown entity":  {"text/xml", "<a>&nbsp;</a>", false, errMalformedXML},
+		"long prolog":     {"text/xml", `<?xml version="1.0"` + strings.Repeat(" ", maxXMLDeclaration) + "?><a/>", false, errMalformedXML},
 		"stray ENTITY":    {"text/xml", `<!ENTITY e "1"><a/>`, false, errMalformedXML},
 		"DOCTYPE":         {"", `<!DOCTYPE a SYSTEM "http://[::1]/a>.dtd"><a/>`, true, nil},
 		"internal subset": {"", `<!DOCTYPE a [<!ATTLIST a id CDATA "1">]><a/>`, false, errDoctype},
@@ -157,6 +158,21 @@ func TestXMLPathVisitsElementsOnce(t *testing.T) {
 	path, _ := parseXMLPath("//m[name='t']/value")
 	if got := len(path.elements(x)); got != n {
 		t.Errorf("got %d elements, want %d", got, n)
+	}
+}
+
+// Each reading of the text would allocate, in order to join its pieces.
+func TestNestedXMLValuesAreReadOnce(t *testing.T) {
+	const texts = 100
+	allocations := func(depth int) float64 {
+		body := strings.Repeat("<v>", depth) + strings.Repeat("<t> <![CDATA[ ]]></t>", texts) + strings.Repeat("</v>", depth)
+		return testing.AllocsPerRun(1, func() {
+			for range parse("", body).Values("//v") {
+			}
+		})
+	}
+	if flat, nested := allocations(1), allocations(100); nested > 2*flat {
+		t.Errorf("got %v allocations for 100 levels, and %v for one", nested, flat)
 	}
 }
 

@@ -109,7 +109,7 @@ func (p xmlPath) elements(x *XML) []*etree.Element {
 		}
 		selected = nil
 		for _, parent := range parents {
-			selected = step.appendChildren(selected, parent)
+			selected = step.appendChildren(selected, x, parent)
 		}
 	}
 	return selected
@@ -132,7 +132,7 @@ func withDescendants(elements []*etree.Element) []*etree.Element {
 }
 
 // appendChildren appends the children of parent that the step selects.
-func (s xmlStep) appendChildren(selected []*etree.Element, parent *etree.Element) []*etree.Element {
+func (s xmlStep) appendChildren(selected []*etree.Element, x *XML, parent *etree.Element) []*etree.Element {
 	start := len(selected)
 	for child := range parent.ChildElementsSeq() {
 		if s.name == "*" || s.name == child.Tag {
@@ -143,7 +143,7 @@ func (s xmlStep) appendChildren(selected []*etree.Element, parent *etree.Element
 		position := 0
 		kept := slices.DeleteFunc(selected[start:], func(e *etree.Element) bool {
 			position++
-			return !p.holds(e, position)
+			return !p.holds(x, e, position)
 		})
 		selected = selected[:start+len(kept)]
 	}
@@ -151,7 +151,7 @@ func (s xmlStep) appendChildren(selected []*etree.Element, parent *etree.Element
 }
 
 // holds reports whether e, which has the given position among its siblings, satisfies p.
-func (p xmlPredicate) holds(e *etree.Element, position int) bool {
+func (p xmlPredicate) holds(x *XML, e *etree.Element, position int) bool {
 	switch {
 	case p.position > 0:
 		return p.position == position
@@ -161,7 +161,7 @@ func (p xmlPredicate) holds(e *etree.Element, position int) bool {
 		})
 	}
 	for child := range e.ChildElementsSeq() {
-		if child.Tag == p.name && elementValue(child).Is(p.text) {
+		if child.Tag == p.name && x.elementValue(child).Is(p.text) {
 			return true
 		}
 	}
@@ -177,7 +177,7 @@ func (x *XML) Values(path string) iter.Seq[XMLValue] {
 	return func(yield func(XMLValue) bool) {
 		parsed, _ := parseXMLPath(path)
 		for _, e := range parsed.elements(x) {
-			if parsed.attribute == "" && !yield(elementValue(e)) {
+			if parsed.attribute == "" && !yield(x.elementValue(e)) {
 				return
 			}
 			for _, a := range e.Attr {

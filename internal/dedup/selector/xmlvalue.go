@@ -66,13 +66,16 @@ func textValue(pieces []string) XMLValue {
 
 // elementValue returns the only text in e and its descendants. Even a comment separates two texts,
 // because some servers read only the first of them.
-func elementValue(e *etree.Element) XMLValue {
-	var value XMLValue
+func (x *XML) elementValue(e *etree.Element) XMLValue {
+	value, known := x.values[e]
+	if known {
+		return value
+	}
 	hasChildren := false
 	for rest := e.Child; len(rest) > 0 && !value.Ambiguous; {
 		var part XMLValue
 		if child, ok := rest[0].(*etree.Element); ok {
-			part, rest, hasChildren = elementValue(child), rest[1:], true
+			part, rest, hasChildren = x.elementValue(child), rest[1:], true
 		} else {
 			part, rest = cutText(rest)
 		}
@@ -86,6 +89,9 @@ func elementValue(e *etree.Element) XMLValue {
 	}
 	isReference := value.Is("") && slices.ContainsFunc(e.Attr, func(a etree.Attr) bool { return hasName(a, "href") })
 	value.Ambiguous, value.HasChildren = value.Ambiguous || isReference, hasChildren
+	if hasChildren {
+		x.values[e] = value
+	}
 	return value
 }
 

@@ -61,6 +61,8 @@ func TestCostlyXML(t *testing.T) {
 			"nested", "1 MB of XML text below 200 levels", 16,
 			xmlRequest(strings.Repeat("<member><name>", 100) + strings.Repeat("<![CDATA["+strings.Repeat("t", 500_000)+"]]>", 2) + strings.Repeat("</name></member>", 100)),
 		},
+		{"declaration", "an XML declaration of 10 MB", 16, xmlRequest(`<?xml version="` + strings.Repeat("\x01", 10e6) + `"?><a/>`)},
+		{"name", "a malformed XML tag with a name of 10 MB", 16, xmlRequest("<a></" + strings.Repeat("n", 10e6) + " x>")},
 		{"text", "10 MB of XML text", 16, xmlRequest(text("t", 10e6))},
 		{"gzip", "gzip that expands to 10 MB of XML text", 32, xmlRequest(gzipText(noise+text("t", 10e6)), "Content-Encoding: gzip")},
 		{"charset", "XML whose character set triples it to 4 MB", 16, xmlRequest(`<?xml version="1.0" encoding="cp1252"?>` + text("\x80", 1_390_000))},
