@@ -66,6 +66,17 @@ func TestXMLKeys(t *testing.T) {
 		},
 		"unreadable, key header":                {plain, "k", truncated, "guarded"},
 		"unreadable, key header, with identity": {identified, "k", truncated, "invalid_identity: The client cannot be identified because the request body is not"},
+		"unreadable, key header, optional identity": {
+			func(r *policy.Rule) { identified(r); r.Identity.OnMissing = policy.IdentityAnonymous }, "k", truncated, "invalid_identity",
+		},
+		"gzip, only an identity": {
+			func(r *policy.Rule) { identified(r); r.KeyFrom = nil }, "k", post("/x", gzipped(payment), "Content-Encoding: gzip"), "guarded",
+		},
+		"unreadable, before a fingerprint": {
+			func(r *policy.Rule) {
+				r.KeyFrom, r.RecordResponse = append(r.KeyFrom, policy.KeySource{Fingerprint: time.Minute}), policy.RecordStatus
+			}, "", truncated, malformed,
+		},
 		"unreadable, only a reference": {
 			func(r *policy.Rule) { r.KeyFrom = []policy.KeySource{{Form: "id"}} }, "", truncated, "no key_from source matched",
 		},
