@@ -81,6 +81,22 @@ func TestResponseWaitsForParser(t *testing.T) {
 	}
 }
 
+// If memory runs out before error_if can read a response, it is delivered, but is no success.
+func TestUnexaminedResponseIsUnknown(t *testing.T) {
+	large := "<error>" + strings.Repeat("x", 200<<10) + "</error>"
+	o := options(serve(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, large) }), ruleFor("/pay", withErrorIf))
+	o.Limits.MaxBufferedBytes, o.Upstream.ResponseTimeout = 1<<20, 3*time.Second
+	f := newTestProxy(t, o)
+	others := f.limits.Reserve()
+	others.Grow(1<<20 - 32<<10)
+	if res, body := f.send(post("/pay", "k")); body != large {
+		t.Errorf("got status %d with %d bytes, want %d bytes", res.StatusCode, len(body), len(large))
+	}
+	if _, body := f.send(post("/pay", "k")); !strings.Contains(body, "outcome_unknown") {
+		t.Errorf("retry: got %.200s, want outcome_unknown", body)
+	}
+}
+
 // An observed response counts with its expanded size, so that few can wait ahead of enforced ones.
 func TestObservedResponsesCountExpanded(t *testing.T) {
 	f := newTestProxy(t, options(serve(t, failInside200), ruleFor("/pay", withErrorIf, observeMode)))
