@@ -138,6 +138,7 @@ func TestRecipes(t *testing.T) {
 			tr.testIncident(t, "crash", func() { tr.process.Kill() }, func() { tr.start(t) })
 			if tc.client.library == "xmlrpc" {
 				tr.want(t, "secret", "10", "batch", "^error .*400", 0)
+				tr.want(t, "wrong", "10", "two methods", "^error .*400", 0)
 				tr.want(t, "secret", "10", "upload", "^ok Hello", 0)
 			}
 		})

@@ -44,6 +44,10 @@ def with_xmlrpc(order):
         return server.system.multicall([{"methodName": "wp.newPost", "params": post}])
     if order == "upload":
         return server.demo.sayHello(xmlrpc.client.Binary(bytes(2 << 20)))
+    if order == "two methods":  # WordPress would answer "Hello!", which would count as the post's success
+        import urllib.request
+        call = xmlrpc.client.dumps(post, "wp.newPost").replace("</params>", "</params><x><methodName>demo.sayHello</methodName></x>")
+        return urllib.request.urlopen(url, call.encode()).read()
     return server.wp.newPost(*post)
 
 
