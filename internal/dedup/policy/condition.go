@@ -80,9 +80,6 @@ func (p Pattern) MarshalText() ([]byte, error) { return p.expression.MarshalText
 // body. Conditions can read uncompressed and gzip bodies.
 func (r *Rule) ReadsResponseBody() bool { return readBody(r.ReleaseIf) || readBody(r.ErrorIf) }
 
-// SuccessDependsOnBody reports whether a 2xx may match error_if because of its body.
-func (r *Rule) SuccessDependsOnBody() bool { return readBody(r.ErrorIf) }
-
 func readBody(conditions []ValueCondition) bool {
 	return slices.ContainsFunc(conditions, func(c ValueCondition) bool { return c.Header == "" })
 }
