@@ -78,9 +78,9 @@ func (p Pattern) MarshalText() ([]byte, error) { return p.expression.MarshalText
 
 // ReadsResponseBody reports whether a condition of release_if or error_if needs the response's
 // body. Conditions can read uncompressed and gzip bodies.
-func (r *Rule) ReadsResponseBody() bool { return readBody(r.ReleaseIf) || readBody(r.ErrorIf) }
+func (r *Rule) ReadsResponseBody() bool { return anyReadsBody(r.ReleaseIf) || anyReadsBody(r.ErrorIf) }
 
-func readBody(conditions []ValueCondition) bool {
+func anyReadsBody(conditions []ValueCondition) bool {
 	return slices.ContainsFunc(conditions, func(c ValueCondition) bool { return c.Header == "" })
 }
 
@@ -107,7 +107,7 @@ func (r *Rule) ParsedSize(res Response) int {
 }
 
 // Examine applies release_if and error_if to a response. Only a 2xx can match error_if. An
-// unreadable body matches no condition.
+// unreadable body matches no condition on the body.
 func (r *Rule) Examine(res Response) (m Matches) {
 	e := examination{Response: res}
 	// An ambiguous value never releases a key, because a mistake would let a retry execute the

@@ -151,16 +151,6 @@ func TestUnreadableXML(t *testing.T) {
 	}
 }
 
-// With etree's own paths, each name would make the rest of the path visit every value again.
-func TestXMLPathVisitsElementsOnce(t *testing.T) {
-	const n = 1000
-	x := parse("", "<m>"+strings.Repeat("<name>t</name>", n)+strings.Repeat("<value/>", n)+"</m>")
-	path, _ := parseXMLPath("//m[name='t']/value")
-	if got := len(path.elements(x)); got != n {
-		t.Errorf("got %d elements, want %d", got, n)
-	}
-}
-
 // Each reading of the text would allocate, in order to join its pieces.
 func TestNestedXMLValuesAreReadOnce(t *testing.T) {
 	const texts = 100

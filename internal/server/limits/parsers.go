@@ -19,7 +19,7 @@ const (
 // suspends goroutines while they allocate.
 //
 // Small requests never wait, and medium ones never wait behind large ones. A nil *Parsers sets no
-// limit.
+// limit. Responses have their own Parsers, so a process can parse twice as many bodies at once.
 type Parsers struct {
 	medium, large chan struct{} // semaphores
 }
