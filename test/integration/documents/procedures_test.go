@@ -52,7 +52,7 @@ var procedures = []procedure{
 		executed: scriptExecutes, answered: scriptAnswers,
 	},
 	{
-		name: "runbook in a container", document: runbook, steps: []string{"--older-than 1h", "import csv", "--from-file -"},
+		name: "runbook in a container", document: runbook, steps: []string{"list --failed --older-than 1h --csv", "import csv", "--from-file -"},
 		edits:    []string{"docker compose exec -T app-idemproxy /idemproxy", "IDEMPROXY_CONFIG=idemproxy.yaml idemproxy", "--older-than 1h", "--older-than 1ms"},
 		executed: scriptExecutes, answered: scriptAnswers,
 	},
@@ -125,12 +125,7 @@ var procedures = []procedure{
 		name: "help: purge a key", document: "docs/reference/cli.md", steps: []string{"purge -c idemproxy.yaml --route payments --key"},
 		executed: []string{"lost request"},
 	},
-	{
-		name: "help: purge unknown outcomes", document: "docs/reference/cli.md", steps: []string{"--older-than 2d"},
-		edits:      []string{"--older-than 2d", "--older-than 1ms"},
-		executed:   []string{"lost response", "another lost response", "lost request", "second of two keys", "other client's lost response"},
-		duplicated: []string{"lost response", "another lost response", "other client's lost response"},
-	},
+	{name: "help: purge by status", document: "docs/reference/cli.md", steps: []string{"--status 404"}, executed: []string{"flood with 404"}},
 
 	{
 		name: "erase a record", document: "docs/faq.md", steps: []string{"keys purge -c"},
@@ -217,7 +212,7 @@ func (p procedure) run(in *incident) {
 
 // changeRE matches a documented command that changes keys, in a block, an example, or a code span.
 // It leaves out synopses such as "--from-file FILE".
-var changeRE = regexp.MustCompile("idemproxy keys (?:resolve|purge) (?:-c|--from-file -|--hash)(?:\\\\\n|[^`\n])*|:9091/api/keys/resolve")
+var changeRE = regexp.MustCompile("idemproxy keys (?:resolve|purge) (?:-c|--from-file -|--(?:hash|key|route|state|status|since|older-than|all|yes))(?:\\\\\n|[^`\n])*|:9091/api/keys/resolve")
 
 func readDocument(t *testing.T, name string) string {
 	t.Helper()
