@@ -77,16 +77,23 @@ type KeyInfo struct {
 	Status int    `json:"status"`
 }
 
-// ListKeys returns all keys that match query, following pagination. On a shared Redis server, a
-// page can be empty even if more pages follow.
+// ListKeys returns each key that matches query once, following pagination. On Redis, a page can be
+// empty even if more pages follow, and can repeat keys: for example, a listing starts over when the
+// census completes the index.
 func (c *ControlledProxy) ListKeys(t *testing.T, query string) (keys []KeyInfo) {
 	t.Helper()
+	seen := map[string]bool{}
 	for cursor := ""; ; {
 		page := DecodeControl[struct {
 			Keys []KeyInfo
 			Next string
 		}](t, c.Call(t, "GET", "/api/keys?"+query+cursor, ""), 200, "")
-		keys = append(keys, page.Keys...)
+		for _, key := range page.Keys {
+			if !seen[key.Hash] {
+				seen[key.Hash] = true
+				keys = append(keys, key)
+			}
+		}
 		if page.Next == "" {
 			return keys
 		}
