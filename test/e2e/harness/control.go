@@ -77,9 +77,8 @@ type KeyInfo struct {
 	Status int    `json:"status"`
 }
 
-// ListKeys returns each key that matches query once, following pagination. On Redis, a page can be
-// empty even if more pages follow, and can repeat keys: for example, a listing starts over when the
-// census completes the index.
+// ListKeys returns all keys that match query, following pagination and removing duplicates. On
+// Redis, a page can be empty even if more pages follow, and can repeat keys from earlier pages.
 func (c *ControlledProxy) ListKeys(t *testing.T, query string) (keys []KeyInfo) {
 	t.Helper()
 	seen := map[string]bool{}
