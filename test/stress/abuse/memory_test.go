@@ -260,6 +260,73 @@ func TestStalledUploads(t *testing.T) {
 	}
 }
 
+// uploadSlowly starts a guarded upload of 1 MiB, of which it sends enough that the proxy reserves
+// the whole size. It sends the rest over 12 seconds, which is fast enough not to count as stalled.
+func uploadSlowly(t *testing.T, p *harness.Proxy) net.Conn {
+	t.Helper()
+	upload := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", harness.MiB)}.Bytes()
+	conn := dialAttacker(t, p, string(upload[:530_000]))
+	go func() {
+		for piece := range slices.Chunk(upload[530_000:], 16<<10) {
+			if _, err := conn.Write(piece); err != nil {
+				return
+			}
+			time.Sleep(400 * time.Millisecond)
+		}
+	}()
+	return conn
+}
+
+// TestSlowUploadsCauseNoDuplicate leaves no memory for the receipts of running orders, so that
+// error_if can't read them. On this route, an unknown outcome would free the key.
+func TestSlowUploadsCauseNoDuplicate(t *testing.T) {
+	const orders, uploads = 10, 31 // a response of unknown length waits for a whole MiB of the 32
+	var executions atomic.Int64
+	gate, receipt := harness.NewGate(t), respondChunked(20_000, &executions)
+	scenario{
+		Description: "31 slow uploads of 1 MiB leave no memory for the responses that `error_if` reads",
+		Config: harness.Config{
+			Routes: "  - {name: order, path: /order, on_unknown_outcome: at-least-once, error_if: [{json: /error}], response_timeout: 20s}",
+		},
+		Upstream: func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/order" {
+				gate.Wait()
+				receipt(w, r)
+			}
+		},
+	}.run(t, func(p *harness.Proxy) {
+		order := func(i int) harness.Request { return harness.Request{Target: "/order", Key: fmt.Sprint("order-", i)} }
+		var running []harness.Pending
+		for i := range orders {
+			running = append(running, p.SendAsync(order(i)))
+			gate.AwaitArrival(t)
+		}
+
+		var strangers []net.Conn
+		for len(strangers) < uploads {
+			strangers = append(strangers, uploadSlowly(t, p))
+			p.AwaitMetricAtLeast(t, "buffered_bytes", float64(len(strangers)*harness.MiB))
+		}
+		gate.Open()
+		for _, response := range running {
+			response.Wait(t).WantFresh(t, http.StatusOK)
+		}
+		for _, conn := range strangers {
+			conn.Close()
+		}
+
+		unstored := 0
+		for i := range orders {
+			if strings.Contains(string(p.SendUntilFinal(t, order(i)).Body), "response_not_stored") {
+				unstored++
+			}
+		}
+		if executions.Load() != orders || unstored == 0 {
+			t.Errorf("got %d executions and %d receipts without memory, want %d and at least one", executions.Load(), unstored, orders)
+		}
+	})
+}
+
 func TestIdleWebSockets(t *testing.T) {
 	scenario{Description: "3,000 WebSockets stay open", Upstream: echoWebSocket}.run(t, func(p *harness.Proxy) {
 		var conns []net.Conn
