@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -104,6 +105,39 @@ func TestNTLMConnectionIsNotShared(t *testing.T) {
 					p.Send(t, harness.Request{Target: target, Key: harness.NewKey()}).WantFresh(t, 401)
 				}
 			}
+		}
+	}
+}
+
+// Curl logs in anew for each attempt, and sends an empty body until it has the challenge.
+func TestSOAPRecipesWithNTLM(t *testing.T) {
+	t.Parallel()
+	curl := testenv.RequireProgram(t, "curl")
+	for heading, want := range map[string]struct {
+		output     string // a pattern for the bodies and the replay header
+		executions int32
+	}{
+		"SOAP with Basic authentication": {`^(.*"invalid_identity".*\s*){2}$`, 0},
+		"SOAP with a Windows login":      {`^(alice sent \d+ bytes){2}true$`, 1},
+	} {
+		service := &ntlmServer{}
+		server := httptest.NewServer(service)
+		t.Cleanup(server.Close)
+		routes := find(t, "docs/guides/xml.md", "(?s)### "+heading+"\n.*?\nroutes:\n(.*?)```")
+		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: server.URL, Routes: without(routes, "replay_auth")})
+
+		output := ""
+		for range 2 {
+			out, err := exec.Command(curl, "-sS", "-m", "60", "--ntlm", "-u", "alice:secret", "-H", "SOAPAction: urn:erp#pay", "-H", "Content-Type: text/xml",
+				"-d", "<Envelope><Body><pay><orderNo>A-1</orderNo></pay></Body></Envelope>",
+				"-w", "%header{x-idempotent-replay}", "http://"+p.Addr+"/soap").CombinedOutput()
+			if err != nil {
+				t.Fatalf("curl: %v\n%s", err, out)
+			}
+			output += string(out)
+		}
+		if executions := service.executed.Load(); !regexp.MustCompile(want.output).MatchString(output) || executions != want.executions {
+			t.Errorf("%s: got %q and %d executions, want %s and %d", heading, output, executions, want.output, want.executions)
 		}
 	}
 }

@@ -39,6 +39,8 @@ func TestSignatureIsNoPermanentIdentity(t *testing.T) {
 			`OAuth oauth_consumer_key="ann", oauth_nonce="1", oauth_signature="%s"`,
 			`digest username="ann", nc=00000001, response="%s"`,
 			`Hawk id="ann", ts="1", mac="%s"`,
+			"NTLM TlRMTVNTUAAB%s",
+			"Negotiate YIIC%s",
 		} {
 			req := authorized(harness.NewKey(), fmt.Sprintf(format, harness.Unique("signature")))
 			p.Send(t, req).WantRejected(t, 400, "invalid_identity")

@@ -102,6 +102,34 @@ func TestTrafficRevealsWrongSetting(t *testing.T) {
 	}
 }
 
+// Each attempt of these clients begins without credentials, and gets a 401.
+func TestChangingIdentityWithKeyFromSelector(t *testing.T) {
+	t.Parallel()
+	challenge := func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if r.Header.Get("Authorization") == "" {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}
+	up := harness.NewUpstream(t, challenge)
+	p := watchedProxy{ControlledProxy: harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `
+  - {name: pay, path: /pay, missing_header: derive, key_from: [{xml: /pay/order}], fingerprint: {parts: [method, path]},
+    identity_header: Authorization, identity: {permanent: true, on_missing: anonymous}}`})}
+	pay := func(order, credentials string) *harness.Response {
+		body := "<pay><order>" + order + "</order></pay>"
+		p.Send(t, harness.Request{Body: body}).WantFresh(t, 401)
+		return p.Send(t, harness.Request{Body: body, Header: []string{"Authorization: " + credentials}})
+	}
+
+	first := pay("1", "Basic ann").WantFresh(t, 200)
+	pay("1", "Basic ann").WantReplayOf(t, first)
+	pay("2", "Basic bob").WantFresh(t, 200)
+	p.wantWarnings(t, "[]")
+
+	pay("3", "Acme-Ticket first").WantFresh(t, 200)
+	pay("3", "Acme-Ticket second").WantFresh(t, 200)
+	p.wantWarnings(t, "[{pay changing_identity 1}]")
+}
+
 func TestMissingIdentityWarningNamesPath(t *testing.T) {
 	t.Parallel()
 	forEachWatchedMode(t, func(t *testing.T, p watchedProxy) {

@@ -50,7 +50,8 @@ func (s *service) awaitArrival(t *testing.T, order string) {
 	})
 }
 
-// startSOAP starts node's soap on PostgreSQL. auth is "basic" or "wsse".
+// startSOAP starts node's soap on PostgreSQL. auth is "basic", "wsse", or "negotiate", which
+// imitates Kerberos.
 func startSOAP(t *testing.T, auth string) *service {
 	database := testenv.StartPostgres(t)
 	database.Exec("CREATE TABLE payments (order_no text, amount text)")

@@ -117,6 +117,7 @@ func TestRecipes(t *testing.T) {
 		"Basic, zeep":                {recipe(t, basic), startSOAP, client{"zeep", "basic"}},
 		"Basic, suds":                {recipe(t, basic), startSOAP, client{"suds", "basic"}},
 		"Basic without action, node": {withoutAction.Replace(recipe(t, basic)), startSOAP, client{"node", "basic"}},
+		"Kerberos, zeep":             {recipe(t, "SOAP with a Windows login"), startSOAP, client{"zeep", "negotiate"}},
 		"WS-Security, zeep":          {recipe(t, wsse), startSOAP, client{"zeep", "wsse"}},
 		"WS-Security, suds":          {recipe(t, wsse), startSOAP, client{"suds", "wsse"}},
 		"WS-Security, node":          {recipe(t, wsse), startSOAP, client{"node", "wsse"}},
@@ -127,7 +128,7 @@ func TestRecipes(t *testing.T) {
 			tr := &trial{service: tc.start(t, tc.client.auth), client: tc.client}
 			tr.proxy = harness.Start(t, harness.Config{
 				Store: harness.RedisStore(t), UpstreamURL: "http://" + tr.addr, Upstream: "health_path: " + tr.healthPath,
-				OutageTimeout: harness.Patient, Routes: tc.routes,
+				OutageTimeout: harness.Patient, Routes: strings.ReplaceAll(tc.routes, "127.0.0.1:3000", tr.addr),
 			})
 			if exit, out, errs := harness.Run(t, "validate", "--strict", tr.proxy.ConfigFile); exit != 0 {
 				t.Errorf("validate --strict: %s%s", out, errs)

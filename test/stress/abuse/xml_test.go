@@ -76,6 +76,30 @@ func TestCostlyXML(t *testing.T) {
 	}
 }
 
+// A running request must not keep its key, which is far larger than its body.
+func TestLongKeys(t *testing.T) {
+	const clients = 300
+	gate := harness.NewGate(t)
+	scenario{
+		Description: "300 running requests have a key of 1 MB in 11 kB of gzip",
+		Config: harness.Config{
+			Routes: "  - {name: x, path: /x/, version: x, missing_header: derive, key_from: [{xml: /key}], identity_header: X-Account}",
+		},
+		Upstream: func(http.ResponseWriter, *http.Request) { gate.Wait() },
+	}.run(t, func(p *harness.Proxy) {
+		var running []harness.Pending
+		for i := range clients {
+			key := fmt.Sprintf("%d%x%s", i, harness.RandomBody(1, 9000), strings.Repeat("k", 950_000))
+			running = append(running, p.SendAsync(xmlRequest(gzipText("<key>"+key+"</key>"), "Content-Encoding: gzip", "X-Account: a")))
+			gate.AwaitArrival(t)
+		}
+		gate.Open()
+		for _, response := range running {
+			response.Wait(t).WantFresh(t, http.StatusOK)
+		}
+	})
+}
+
 // respondTogether returns an upstream that answers each group of n requests at the same moment.
 func respondTogether(n int64, body string) http.HandlerFunc {
 	var arrived atomic.Int64

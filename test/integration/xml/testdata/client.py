@@ -2,20 +2,23 @@
 import os
 import pathlib
 import sys
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
 library, url, password, amount, *orders = sys.argv[1:]
 __import__({"zeep": "zeep", "suds": "suds.client", "xmlrpc": "xmlrpc.client"}[library])  # before the threads start
 WSDL = pathlib.Path(__file__).with_name("soap") / "erp.wsdl"
-BASIC = os.environ.get("AUTH") == "basic"
+AUTH = os.environ.get("AUTH")
 
 
 def with_zeep(order):
     import zeep, zeep.wsa, zeep.wsse
     client = zeep.Client(str(WSDL), plugins=[zeep.wsa.WsAddressingPlugin()])
-    if BASIC:
+    if AUTH == "basic":
         client.transport.session.auth = ("ann", password)
+    elif AUTH == "negotiate":
+        client.transport.session.headers["Authorization"] = f"Negotiate {password}.{uuid.uuid4()}"
     else:
         WSU = zeep.wsse.utils.WSU
         client.wsse = zeep.wsse.UsernameToken("ann", password, timestamp_token=WSU.Timestamp(WSU.Created(datetime.now().isoformat())))
@@ -25,7 +28,7 @@ def with_zeep(order):
 def with_suds(order):
     import suds.client, suds.wsse
     client = suds.client.Client(WSDL.as_uri(), location=url, cache=None)
-    if BASIC:
+    if AUTH == "basic":
         client.set_options(username="ann", password=password)  # sent only after a 401
     else:
         token, security = suds.wsse.UsernameToken("ann", password), suds.wsse.Security()

@@ -28,12 +28,24 @@ async function pay({ orderNo, amount }, _, headers) {
   }
 }
 
+// Like Kerberos, "negotiate" accepts each token only once.
+const usedTokens = new Set();
+function isLoggedIn({ method, url, headers: { authorization = "" } }) {
+  switch (process.env.AUTH) {
+    case "basic":
+      return method !== "POST" || authorization === "Basic " + btoa("ann:secret");
+    case "negotiate":
+      return url === "/health" || (authorization.startsWith("Negotiate secret.") && !usedTokens.has(authorization) && usedTokens.add(authorization));
+    default:
+      return true;
+  }
+}
+
 const erp = http.createServer((req, res) => pool.query("SELECT 1").then(() => res.end(), () => res.writeHead(503).end()));
 soap.listen(erp, "/soap", { ERP: { Payments: { pay } } }, fs.readFileSync(__dirname + "/erp.wsdl", "utf8"), () => {
   http.createServer((req, res) => {
-    const needsLogin = process.env.AUTH === "basic" && req.method === "POST";
-    if (needsLogin && req.headers.authorization !== "Basic " + btoa("ann:secret")) {
-      return req.resume().on("end", () => res.writeHead(401, { "WWW-Authenticate": 'Basic realm="erp"' }).end());
+    if (!isLoggedIn(req)) {
+      return req.resume().on("end", () => res.writeHead(401, { "WWW-Authenticate": `${process.env.AUTH} realm="erp"` }).end());
     }
     erp.emit("request", req, res);
   }).listen(Number(process.env.PORT), "127.0.0.1");
