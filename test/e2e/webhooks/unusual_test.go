@@ -196,6 +196,31 @@ func TestUnparsableBody(t *testing.T) {
 	p.AwaitMetrics(t, map[string]float64{`bypasses_total{reason="unreadable_body",route="hook"}`: 4})
 }
 
+// A busy sender adds new events to a message that it delivers again.
+func TestXMLBatchLosesNoEvent(t *testing.T) {
+	t.Parallel()
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
+  - {name: hook, path: /hook, preset: webhook, key_from: [{xml: //Notification/Id}]}
+  - {name: hold, path: /hold, preset: webhook, key_from: [{xml: //Notification/Id}], on_unknown_outcome: hold}
+  - {name: derive, path: /derive, preset: webhook, key_from: [{xml: //Notification/Id}], missing_header: derive}`)
+	message := func(target string, ids ...string) harness.Request {
+		events := "<Notification><Id>" + strings.Join(ids, "</Id></Notification><Notification><Id>") + "</Id></Notification>"
+		return harness.Request{Target: target, Body: "<notifications>" + events + "</notifications>"}
+	}
+
+	p.Send(t, message("/hook", "1")).WantFresh(t, 200)
+	p.Send(t, message("/hook", "1", "2")).WantFresh(t, 200)
+	p.Send(t, gzipped("/hook", message("", "1", "3").Body)).WantFresh(t, 200)
+	wantDuplicate(t, p.Send(t, message("/hook", "1")))
+	p.AwaitMetrics(t, map[string]float64{`bypasses_total{reason="unreadable_body",route="hook"}`: 2})
+	p.AwaitLog(t, "unreadable_body", "cannot be parsed", "several XML values")
+
+	for _, target := range []string{"/hold", "/derive"} {
+		p.Send(t, message(target, "1", "2")).WantRejected(t, 400, "invalid_key")
+	}
+	up.WantExecutions(t, 3)
+}
+
 func TestFingerprintKey(t *testing.T) {
 	t.Parallel()
 	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), accept, `
