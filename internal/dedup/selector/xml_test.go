@@ -90,6 +90,12 @@ func TestXMLCharsets(t *testing.T) {
 		{"", declare("Shift_JIS") + "<a>\x93\xfa</a>", "日"},
 		{"", declare("ISO-2022-JP") + "<a>\x1b$B<\"\x1b(B</a>", "滋"},
 		{"", declare("cp850") + "<a>1</a>", "1"},
+		{"text/xml; charset=utf-8", declare("utf-16") + "<a>Müller</a>", "Müller"},
+		{"text/xml", declare("utf-16") + "<a>Müller</a>", "Müller"},
+		{"text/xml; charset=iso-8859-1", declare("utf-16") + "<a>M\xfcller</a>", "Müller"},
+		{"text/xml; charset=iso-8859-1", declare("utf-8") + "<a>M\xfcller</a>", "Müller"},
+		{"text/xml; charset=iso-8859-1", declare("utf-8") + "<a>Müller</a>", "Müller"},
+		{"text/xml", declare("utf-16") + "<a>M\xfcller</a>", ""},
 		{"", "\n" + declare("latin1") + declare("latin1") + "<a>\xfc</a>", "ü"},
 	} {
 		if x := parse(tc.contentType, tc.body); x.Value("/a").Text != tc.want {
@@ -121,6 +127,9 @@ func TestUnreadableXML(t *testing.T) {
 		"long prolog":     {"text/xml", `<?xml version="1.0"` + strings.Repeat(" ", maxXMLDeclaration) + "?><a/>", false, errMalformedXML},
 		"stray ENTITY":    {"text/xml", `<!ENTITY e "1"><a/>`, false, errMalformedXML},
 		"DOCTYPE":         {"", `<!DOCTYPE a SYSTEM "http://[::1]/a>.dtd"><a/>`, true, nil},
+		"empty subset":    {"", `<!DOCTYPE cXML SYSTEM "x.dtd"[]><cXML/>`, true, nil},
+		"blank subset":    {"", "<!DOCTYPE a [\r\n] ><a/>", true, nil},
+		"second subset":   {"", `<!DOCTYPE a [][<!ENTITY e "]>">]><a/>`, false, errDoctype},
 		"internal subset": {"", `<!DOCTYPE a [<!ATTLIST a id CDATA "1">]><a/>`, false, errDoctype},
 		"MTOM":            {`multipart/related; type="application/xop+xml"; boundary=b`, "--b\r\n\r\n<a/>\r\n--b--", false, errMultipartXML},
 		"UTF-16":          {"", "\xff\xfe<\x00a\x00/\x00>\x00", false, errCharset},
@@ -215,6 +224,7 @@ func countNodes(e *etree.Element) int {
 func FuzzXML(f *testing.F) {
 	f.Add("text/xml", `<s:a x="1"><b>1</b><b><c> 2 </c></b></s:a>`, `<s:a x='1'><b>&#49;</b><b><c> 2 </c></b></s:a>`, "//b[2]")
 	f.Add("", `<!DOCTYPE a SYSTEM "x><!--"><a k='>'><?p <!-- ?><![CDATA[<!--]]><!-->--></a>`, `<a k=">"/>`, "/a[@k='>']/@k")
+	f.Add("text/xml; charset=latin1", "<?xml version='1.0' encoding='utf-16'?><!DOCTYPE a[ ]><a>\xfc</a>", "<a>ü</a>", "/a")
 	f.Add("text/xml; charset=sjis", "<a><n>\x93\xfa</n><v href='#1'/></a>", "\ufeff<a><n>日</n><v href='#1'/></a>", "/*[n='日']/v")
 	padding := strings.Repeat("<p/>", maxXMLNodes)
 	f.Fuzz(func(t *testing.T, contentType, a, b, path string) {
