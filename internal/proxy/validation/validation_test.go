@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/dedup/selector"
 )
 
 func TestSpoofedHeaders(t *testing.T) {
@@ -46,5 +47,18 @@ func TestSpoofedHeaders(t *testing.T) {
 	plain := policy.DefaultRule()
 	if newRuleHeaders(&plain).spoofedIn(http.Header{"": {"a"}, "_": {"a"}}) {
 		t.Error("headers unrelated to the rule were reported as spoofed")
+	}
+}
+
+// An ordinary gzip webhook must not share the few parsers of huge bodies, and a tiny one must not
+// take those of medium ones.
+func TestGzipCountsWithItsLargestExpansion(t *testing.T) {
+	rule := policy.DefaultRule()
+	rule.KeyFrom, rule.MaxRequestBody = []policy.KeySource{{XML: "//id"}}, 10<<20
+	for size, want := range map[int]int{30: 100 << 10, 20_000: 2_000_000, 200_000: 10 << 20} {
+		request := selector.Request{Header: policy.Header{"Content-Encoding": {"gzip"}}, Body: make([]byte, size)}
+		if got := New(&rule, nil, nil).parsedBodySize(request); got != want {
+			t.Errorf("%d bytes count as %d, want %d", size, got, want)
+		}
 	}
 }

@@ -36,7 +36,8 @@ func TestParsersWaitOnlyForTheirOwnSize(t *testing.T) {
 					t.Errorf("%s: got %d concurrent parsers, want %d", name, got, want)
 				}
 			}
-			wantConcurrent(new(http.Request), 1<<20, cap(p.large))
+			wantConcurrent(new(http.Request), 10<<20, max(cap(p.large)/2, 1))
+			wantConcurrent(new(http.Request), 2<<20, cap(p.large)-cap(p.huge))
 			wantConcurrent(medium.request, medium.body, cap(p.medium))
 			wantConcurrent(&http.Request{RequestURI: "/pay"}, 1<<10, clients)
 		})

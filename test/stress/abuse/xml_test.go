@@ -29,6 +29,9 @@ func denseXML(n int) string {
 // largestXML has nearly as many nodes as the proxy reads.
 var largestXML = denseXML(39_990)
 
+// noise is an incompressible comment. Without it, the proxy would not expand gzip to 10 MB.
+var noise = fmt.Sprintf("<!--%x-->", harness.RandomBody(1, 100_000))
+
 func gzipText(text string) string {
 	var b bytes.Buffer
 	z := gzip.NewWriter(&b)
@@ -43,7 +46,6 @@ func xmlRequest(body string, header ...string) harness.Request {
 
 func TestCostlyXML(t *testing.T) {
 	text := func(s string, n int) string { return "<a>" + strings.Repeat(s, n) + "</a>" }
-	noise := fmt.Sprintf("<!--%x-->", harness.RandomBody(1, 100_000)) // or the proxy would not expand it so far
 	for _, c := range []struct {
 		name, what string
 		clients    int
@@ -74,6 +76,21 @@ func TestCostlyXML(t *testing.T) {
 			}.run(t, func(p *harness.Proxy) { repeatCostly(t, p, c.clients, c.req) })
 		})
 	}
+}
+
+// This body has both the most nodes and the most text that the XML-RPC recipe allows.
+func TestHugeXML(t *testing.T) {
+	body := "<a>" + largestXML + strings.Repeat("t", 9_800_000) + "</a>"
+	plain, compressed := xmlRequest(body), xmlRequest(gzipText(noise+body), "Content-Encoding: gzip")
+	scenario{
+		Description: "8 clients repeat XML with 40,000 elements and 10 MB of text, half of them in gzip",
+		Config:      harness.Config{Routes: xmlRoute + "}"}, MayReject: true,
+	}.run(t, func(p *harness.Proxy) {
+		var attackers sync.WaitGroup
+		attackers.Go(func() { repeatCostly(t, p, 4, plain) })
+		attackers.Go(func() { repeatCostly(t, p, 4, compressed) })
+		attackers.Wait()
+	})
 }
 
 // A running request must not keep its key, which is far larger than its body.
