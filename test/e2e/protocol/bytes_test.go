@@ -133,3 +133,19 @@ func TestClientConnectionIsReusable(t *testing.T) {
 	next(req).WantReplayOf(t, first)
 	up.WantExecutions(t, 2)
 }
+
+// The proxy never decodes a response. docs/reference/limits.md states both consequences.
+func TestCodingsAreNotDecoded(t *testing.T) {
+	t.Parallel()
+	respond := func(header string) harness.Handler {
+		return harness.Hijack("HTTP/1.1 200 OK\r\n" + header + ": gzip\r\n\r\n" + gzipString("receipt"))
+	}
+	up, p := harness.StartWithUpstream(t, harness.MemoryStore(), respond("Content-Encoding"), harness.PaymentsRoute)
+	first := p.Send(t, harness.Request{Key: "content", Header: []string{"Accept-Encoding: gzip"}}).WantFresh(t, 200)
+	p.Send(t, harness.Request{Key: "content", Header: []string{"Accept-Encoding: identity"}}).WantReplayOf(t, first)
+
+	up.SetHandler(respond("Transfer-Encoding"))
+	p.Send(t, harness.Request{Key: "transfer"}).WantRejected(t, 502, "upstream_failed")
+	p.Send(t, harness.Request{Key: "transfer"}).WantRejected(t, 409, "outcome_unknown")
+	up.WantExecutions(t, 2)
+}

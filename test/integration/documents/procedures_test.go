@@ -135,6 +135,10 @@ var procedures = []procedure{
 		name: "after a restore of the upstream", document: "docs/operations/backups.md", steps: []string{"keys purge -c"}, hashOf: "success",
 		executed: []string{"success"}, duplicated: []string{"success"},
 	},
+	{
+		name: "lost one-way call", document: "docs/guides/xml.md", steps: []string{"keys purge -c"}, hashOf: "success",
+		executed: []string{"success"}, duplicated: []string{"success"},
+	},
 	{name: "flood by status", document: "docs/operations/troubleshooting.md", steps: []string{"--status 404"}, executed: []string{"flood with 404"}},
 	{
 		name: "flood by size", document: "docs/operations/troubleshooting.md", steps: []string{"size_bytes"},
@@ -210,9 +214,17 @@ func (p procedure) run(in *incident) {
 	}
 }
 
-// changeRE matches a documented command that changes keys, in a block, an example, or a code span.
-// It leaves out synopses such as "--from-file FILE".
-var changeRE = regexp.MustCompile("idemproxy keys (?:resolve|purge) (?:-c|--from-file -|--(?:hash|key|route|state|status|since|older-than|all|yes))(?:\\\\\n|[^`\n])*|:9091/api/keys/resolve")
+// changeRE matches a command that changes keys, whatever its flags, in a block, an example, or a
+// code span.
+var changeRE = regexp.MustCompile("idemproxy keys (?:resolve|purge) +(?:-|\\\\\n)(?:\\\\\n|[^`\n])*|:9091/api/keys/resolve")
+
+// changingCommands returns the commands in text that change keys, except for a synopsis that can't
+// be pasted.
+func changingCommands(text string) []string {
+	return slices.DeleteFunc(changeRE.FindAllString(text, -1), func(command string) bool {
+		return strings.HasSuffix(strings.TrimSuffix(command, " FILE"), "keys resolve --from-file")
+	})
+}
 
 func readDocument(t *testing.T, name string) string {
 	t.Helper()
@@ -228,7 +240,7 @@ func readDocument(t *testing.T, name string) string {
 func instruction(t *testing.T, name, text string) block {
 	t.Helper()
 	candidates := codeBlocks(t, name)
-	for _, command := range changeRE.FindAllString(readDocument(t, name), -1) {
+	for _, command := range changingCommands(readDocument(t, name)) {
 		candidates = append(candidates, block{pos: name, lang: "sh", text: command})
 	}
 	i := slices.IndexFunc(candidates, func(b block) bool { return strings.Contains(b.text, text) })
@@ -238,21 +250,39 @@ func instruction(t *testing.T, name, text string) block {
 	return candidates[i]
 }
 
+// untestedCommands returns the commands in a document's text that change keys, but that no row of
+// procedures runs.
+func untestedCommands(t *testing.T, name, text string) []string {
+	t.Helper()
+	var tested []string
+	for _, p := range procedures {
+		for _, step := range p.steps {
+			if p.document == name {
+				tested = append(tested, changingCommands(instruction(t, name, step).text)...)
+			}
+		}
+	}
+	return slices.DeleteFunc(changingCommands(text), func(command string) bool { return slices.Contains(tested, command) })
+}
+
 // TestEveryProcedureIsTested requires a row in procedures for each command that changes keys.
 func TestEveryProcedureIsTested(t *testing.T) {
 	for _, name := range documents(t) {
-		var tested string
-		for _, p := range procedures {
-			for _, step := range p.steps {
-				if p.document == name {
-					tested += instruction(t, name, step).text
-				}
-			}
+		for _, command := range untestedCommands(t, name, readDocument(t, name)) {
+			t.Errorf("%s: no row of procedures runs %s", name, command)
 		}
-		for _, command := range changeRE.FindAllString(readDocument(t, name), -1) {
-			if !strings.Contains(tested, command) {
-				t.Errorf("%s: no row of procedures runs %s", name, command)
-			}
+	}
+}
+
+func TestUntestedProcedureIsNoticed(t *testing.T) {
+	for _, command := range []string{
+		"idemproxy keys purge --cause timeout --yes",
+		"idemproxy keys purge -y --all",
+		"idemproxy keys resolve \\\n  --not-executed --hash HASH",
+		"idemproxy keys purge -c idemproxy.yaml --route stripe", // the start of a tested command
+	} {
+		if got := untestedCommands(t, "docs/guides/webhooks.md", "Run `"+command+"`."); !slices.Equal(got, []string{command}) {
+			t.Errorf("got the untested commands %q, want %q", got, command)
 		}
 	}
 }

@@ -135,6 +135,7 @@ func TestRecipes(t *testing.T) {
 			}
 			tr.testRetries(t)
 			tr.testHangUps(t)
+			tr.testOrderDuringOutage(t)
 			tr.testIncident(t, "database", tr.stopDatabase, tr.startDatabase)
 			tr.testIncident(t, "crash", func() { tr.process.Kill() }, func() { tr.start(t) })
 			if tc.client.library == "xmlrpc" {
@@ -174,7 +175,19 @@ func (tr *trial) testHangUps(t *testing.T) {
 	tr.wantEachOnce(t, orders)
 }
 
-// Every order that an incident interrupts is listed, and one file lets each run exactly once.
+// An order that finds the database down is listed. WordPress answers it with an empty 200.
+func (tr *trial) testOrderDuringOutage(t *testing.T) {
+	const order = "outage"
+	tr.stopDatabase()
+	result := tr.pay(t, "secret", "10", order)[order]
+	tr.startDatabase()
+	if !strings.HasPrefix(result, "error ") {
+		t.Fatalf("got %q without a database, want an error", result)
+	}
+	tr.resolve(t, []string{order}, 1)
+}
+
+// Every order that an incident interrupts is listed.
 func (tr *trial) testIncident(t *testing.T, name string, begin, end func()) {
 	orders := ordersOf(name)
 	clients := tr.hold(t, orders)
@@ -186,6 +199,12 @@ func (tr *trial) testIncident(t *testing.T, name string, begin, end func()) {
 		}
 	}
 	end()
+	tr.resolve(t, orders, len(orders)/2) // the early ones have no row
+}
+
+// resolve checks that exactly these orders are listed, of which wantMissing have no row, and that
+// one file lets each run exactly once.
+func (tr *trial) resolve(t *testing.T, orders []string, wantMissing int) {
 	tr.pay(t, "secret", "10", orders...) // the retries are blocked
 
 	_, export, _ := harness.Run(t, "keys", "list", "-c", tr.proxy.ConfigFile, "--failed", "--csv")
@@ -199,8 +218,8 @@ func (tr *trial) testIncident(t *testing.T, name string, begin, end func()) {
 			missing, *outcome = append(missing, order), "not-executed"
 		}
 	}
-	if !slices.Equal(slices.Sorted(slices.Values(listed)), slices.Sorted(slices.Values(orders))) || len(missing) != len(orders)/2 {
-		t.Fatalf("%s: got the list %q, of which %q are missing; want %q, and the early ones missing", name, listed, missing, orders)
+	if !slices.Equal(slices.Sorted(slices.Values(listed)), slices.Sorted(slices.Values(orders))) || len(missing) != wantMissing {
+		t.Fatalf("got the list %q, of which %q are missing; want %q, and %d missing", listed, missing, orders, wantMissing)
 	}
 	var answers strings.Builder
 	must(t, csv.NewWriter(&answers).WriteAll(table))
