@@ -57,7 +57,7 @@ type fault struct {
 }
 
 var faults = []fault{
-	{title: "Response lost", losesResponses: true, inReadme: true},
+	{title: "Client's connection breaks", losesResponses: true, inReadme: true},
 	{title: "Client times out", mishap: slow, inReadme: true},
 	{title: "Service acts, then answers 500", mishap: serverError, inReadme: true},
 	{title: "Service restarts", inject: inEachCell(restartService(syscall.SIGTERM, 0))},
