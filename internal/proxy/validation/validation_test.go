@@ -1,12 +1,15 @@
 package validation
 
 import (
+	"encoding/binary"
 	"net/http"
 	"strings"
 	"testing"
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/selector"
+	"idemproxy/internal/server/limits"
+	"idemproxy/internal/setting"
 )
 
 func TestSpoofedHeaders(t *testing.T) {
@@ -52,13 +55,21 @@ func TestSpoofedHeaders(t *testing.T) {
 
 // An ordinary gzip webhook must not share the few parsers of huge bodies, and a tiny one must not
 // take those of medium ones.
-func TestGzipCountsWithItsLargestExpansion(t *testing.T) {
-	rule := policy.DefaultRule()
-	rule.KeyFrom, rule.MaxRequestBody = []policy.KeySource{{XML: "//id"}}, 10<<20
-	for size, want := range map[int]int{30: 100 << 10, 20_000: 2_000_000, 200_000: 10 << 20} {
-		request := selector.Request{Header: policy.Header{"Content-Encoding": {"gzip"}}, Body: make([]byte, size)}
-		if got := New(&rule, nil, nil).parsedBodySize(request); got != want {
-			t.Errorf("%d bytes count as %d, want %d", size, got, want)
+func TestGzipCountsWithItsExpandedSize(t *testing.T) {
+	for _, tc := range []struct{ limit, size, declared, want int }{
+		{10 << 20, 200_000, 1_000_000, 1_000_000},
+		{10 << 20, 200_000, 1, 200_000},
+		{10 << 20, 20_000, 1 << 30, 2_000_000},
+		{10 << 20, 200_000, 1 << 30, 10 << 20},
+		{10 << 20, 30, 10, limits.MaxMediumBody + 1},
+		{8 << 10, 30, 10, 8 << 10},
+	} {
+		rule := policy.DefaultRule()
+		rule.KeyFrom, rule.MaxRequestBody = []policy.KeySource{{XML: "//id"}}, setting.Size(tc.limit)
+		body := binary.LittleEndian.AppendUint32(make([]byte, tc.size-4), uint32(tc.declared))
+		request := selector.Request{Header: policy.Header{"Content-Encoding": {"gzip"}}, Body: body}
+		if got := New(&rule, nil, nil).parsedBodySize(request); got != tc.want {
+			t.Errorf("%+v: got %d", tc, got)
 		}
 	}
 }

@@ -3,9 +3,11 @@ package limits
 import (
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 func TestParsersWaitOnlyForTheirOwnSize(t *testing.T) {
@@ -42,4 +44,26 @@ func TestParsersWaitOnlyForTheirOwnSize(t *testing.T) {
 			wantConcurrent(&http.Request{RequestURI: "/pay"}, 1<<10, clients)
 		})
 	}
+}
+
+// If each huge body waited for the whole queue of large ones, a flood of those would starve it.
+func TestLargeBodiesDoNotStarveHugeOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const uploads = 10
+		p, parse := NewParsers(), func() { time.Sleep(time.Second) }
+		var flood sync.WaitGroup
+		for range 100 * cap(p.large) {
+			flood.Go(func() { p.DoBody(1<<20, parse) })
+		}
+		synctest.Wait()
+
+		start := time.Now()
+		for range uploads {
+			p.DoBody(10<<20, parse)
+		}
+		if took := time.Since(start); took > 3*uploads*time.Second {
+			t.Errorf("%d huge bodies took %v of virtual time, want at most 3s each", uploads, took)
+		}
+		flood.Wait()
+	})
 }
