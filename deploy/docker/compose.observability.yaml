@@ -2,6 +2,8 @@
 #
 #   docker compose -p idemproxy-example-ha -f deploy/docker/compose.ha.yaml -f deploy/docker/compose.observability.yaml up
 #
+# In your copy, rename this file to compose.override.yaml, which Compose reads with compose.yaml.
+#
 #   http://127.0.0.1:3001/d/idemproxy   the dashboard (read-only, no login)
 #   http://127.0.0.1:9092/alerts        the alerts; to route them, configure `alerting` in prometheus.yml
 

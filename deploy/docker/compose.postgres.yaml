@@ -3,8 +3,10 @@
 #   docker compose -p idemproxy-example-postgres -f deploy/docker/compose.postgres.yaml up
 #
 # See compose.ha.yaml for comments on the common parts. Replace the passwords in secrets/ first:
-# the ones in this repository are public. Deploy your copy with `./redeploy.sh app`, because `up -d`
-# would interrupt the running requests.
+# the ones in this repository are public.
+#
+# To adapt it, copy this directory, and rename this file to compose.yaml, which Compose reads by default.
+# Deploy your copy with `./redeploy.sh app`, because `up -d` would interrupt the running requests.
 #
 # Without -p, Compose names the project after this directory. Give your copy of the directory a name
 # that no other project has, because `up` replaces the containers of any project with that name.

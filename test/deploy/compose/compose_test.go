@@ -72,7 +72,7 @@ func TestEveryFileIsTestedAndDocumented(t *testing.T) {
 	if err != nil || len(found) == 0 {
 		t.Fatal(found, err)
 	}
-	known := map[string]bool{"compose.yaml": true} // see TestOneProxyExample
+	known := map[string]bool{"compose.single.yaml": true} // see TestOneProxyExample
 	for _, files := range projects {
 		for _, f := range files {
 			known[f] = true
@@ -105,7 +105,7 @@ func TestProjectServices(t *testing.T) {
 // checkout, the directory's name is too common, so the file's command must name the project.
 func TestProjectNames(t *testing.T) {
 	for file, want := range map[string]string{
-		"compose.yaml": "docker", "compose.ha.yaml": "docker", "compose.postgres.yaml": "docker", "legacy/compose.yaml": "legacy",
+		"compose.single.yaml": "docker", "compose.ha.yaml": "docker", "compose.postgres.yaml": "docker", "legacy/compose.yaml": "legacy",
 	} {
 		if got := load(t, []string{file}).Name; got != want {
 			t.Errorf("%s: got the project name %q, want %q", file, got, want)
@@ -117,7 +117,7 @@ func TestProjectNames(t *testing.T) {
 }
 
 func TestOneProxyExample(t *testing.T) {
-	p := load(t, []string{"compose.yaml"})
+	p := load(t, []string{"compose.single.yaml"})
 	if got := slices.Sorted(maps.Keys(p.Services)); !slices.Equal(got, []string{"app", "idemproxy", "redis"}) {
 		t.Errorf("got services %q, want app, idemproxy and redis", got)
 	}
@@ -134,7 +134,7 @@ func TestOneProxyExample(t *testing.T) {
 // A copy of the files has no checkout to build from. With one proxy, `up -d` must stop the proxy
 // before it replaces the application. With two, that would stop both.
 func TestFilesWorkWithOrdinaryCommands(t *testing.T) {
-	for _, file := range []string{"compose.yaml", "compose.ha.yaml", "compose.postgres.yaml", "legacy/compose.yaml"} {
+	for _, file := range []string{"compose.single.yaml", "compose.ha.yaml", "compose.postgres.yaml", "legacy/compose.yaml"} {
 		services := load(t, []string{file}).Services
 		for name, s := range services {
 			if s.Build != nil {
@@ -305,7 +305,7 @@ func TestImagesHaveVersions(t *testing.T) {
 }
 
 func TestStoresAreDurable(t *testing.T) {
-	for file, service := range map[string]string{"compose.yaml": "redis", "compose.ha.yaml": "redis", "legacy/compose.yaml": "idemproxy-redis"} {
+	for file, service := range map[string]string{"compose.single.yaml": "redis", "compose.ha.yaml": "redis", "legacy/compose.yaml": "idemproxy-redis"} {
 		redis := strings.Join(load(t, []string{file}).Services[service].Command, " ")
 		for _, want := range []string{"--maxmemory-policy noeviction", "--appendonly yes", "--appendfsync always"} {
 			if !strings.Contains(redis, want) {

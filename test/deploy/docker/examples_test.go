@@ -21,7 +21,7 @@ func TestSampleApplication(t *testing.T) {
 	parallel(t)
 	requests, err := os.ReadFile(root + "/scripts/demo-requests.txt")
 	check(t, err)
-	for file, proxy := range map[string]string{"compose.yaml": "idemproxy", "compose.ha.yaml": "idemproxy-2", "compose.postgres.yaml": "idemproxy"} {
+	for file, proxy := range map[string]string{"compose.single.yaml": "idemproxy", "compose.ha.yaml": "idemproxy-2", "compose.postgres.yaml": "idemproxy"} {
 		t.Run(file, func(t *testing.T) {
 			p := newProject(t, file)
 			p.up(t)
@@ -61,9 +61,29 @@ func (p *project) wantConfined(t *testing.T, services ...string) {
 	}
 }
 
+// A user who doesn't rename the file must not get another example's sample API by leaving out -f.
+func TestCopyHasNoDefaultFile(t *testing.T) {
+	parallel(t)
+	for _, file := range []string{"compose.ha.yaml", "compose.postgres.yaml"} {
+		t.Run(file, func(t *testing.T) {
+			p := copyExamples(t)
+			p.publishOnOwnAddress(t, file)
+			p.useShopIn(t, file)
+			p.compose(t, "-f", file, "up", "--detach", "--wait")
+			p.awaitApplication(t)
+
+			wantExit(t, p.redeploy("app"), 1, "COMPOSE_FILE")
+			if p.command("docker", "compose", "up", "-d").Run() == nil {
+				t.Error("up -d found a file")
+			}
+			wantOwnPayments(t, p)
+		})
+	}
+}
+
 func TestOneProxy(t *testing.T) {
 	parallel(t)
-	p := newProject(t, "compose.yaml")
+	p := newProject(t, "compose.single.yaml")
 	p.useShop(t)
 	p.up(t)
 	t.Run("edit the configuration", p.testReload)
@@ -177,9 +197,9 @@ func TestObservability(t *testing.T) {
 // A second click gets the first click's page, even after the proxy has restarted.
 func TestLegacyShop(t *testing.T) {
 	parallel(t)
-	p := newProject(t, "legacy/compose.yaml")
-	p.edit(t, "legacy/config/idemproxy.yaml", "fingerprint: 15s", "fingerprint: 10m") // must outlast the restart
-	p.write(t, "legacy/shop/crash.php", `<?php throw new Exception("the database is down");`)
+	p := newLegacyProject(t)
+	p.edit(t, "config/idemproxy.yaml", "fingerprint: 15s", "fingerprint: 10m") // must outlast the restart
+	p.write(t, "shop/crash.php", `<?php throw new Exception("the database is down");`)
 	p.compose(t, "up", "--detach", "--wait")
 	cookies := filepath.Join(t.TempDir(), "cookies")
 	browse := func(route string, args ...string) *exec.Cmd {
@@ -200,15 +220,16 @@ func TestLegacyShop(t *testing.T) {
 // When a proxy is replaced under traffic and gets a new address, nginx finds that address.
 func TestLegacyDeploys(t *testing.T) {
 	parallel(t)
-	p := newProject(t, "legacy/compose.yaml")
+	p := newLegacyProject(t)
 	p.provider, p.url = newProvider(t), "http://"+p.host+":8443"
-	p.edit(t, "legacy/nginx.conf", "443 ssl", "443")
-	p.edit(t, p.files[0], `image: php:.*\n.*`, fmt.Sprintf(`image: shop:1
+	p.edit(t, "nginx.conf", "443 ssl", "443")
+	p.edit(t, "compose.yaml", `image: php:.*\n.*`, fmt.Sprintf(`image: shop:1
     environment: {LISTEN: ":80", BOOT_DELAY: 2s, PROVIDER_URL: %q}`, p.provider.URL))
-	p.edit(t, "legacy/config/idemproxy.yaml", `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
-	p.edit(t, "legacy/config/idemproxy.yaml", `\z`, "  - {name: default, path: /payments, missing_header: reject, replay_header: X-Idempotent-Replay}\n")
+	p.edit(t, "config/idemproxy.yaml", `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
+	p.edit(t, "config/idemproxy.yaml", `\z`, "  - {name: default, path: /payments, missing_header: reject, replay_header: X-Idempotent-Replay}\n")
 	p.up(t)
 	p.wantReplaced(t, "shop")
+	wantOwnPayments(t, p)
 
 	// Docker gives a new container the lowest free address, so occupy each proxy's old one.
 	network := docker(t, "inspect", "--format", "{{.HostConfig.NetworkMode}}", p.container(t, "nginx"))

@@ -192,9 +192,8 @@ func guardSecondService(t *testing.T, first *project, s shape) *project {
 // stays for the rest of the test.
 func checkAdminSite(t *testing.T, p *project) {
 	networks := find(t, read(t, root+"/docs/"+string(guide)), `networks: !override \[default]`)
-	p.write(t, "admin.yaml", fmt.Sprintf("services: {admin: {extends: {file: compose.yaml, service: app}, environment: {PROVIDER_URL: %q}, %s}}",
+	p.write(t, "compose.override.yaml", fmt.Sprintf("services: {admin: {extends: {file: compose.yaml, service: app}, environment: {PROVIDER_URL: %q}, %s}}",
 		newProvider(t).URL, strings.Replace(networks, "default", "front, back", 1)))
-	p.files = append(p.files, "admin.yaml")
 	p.up(t)
 }
 
@@ -334,7 +333,7 @@ echo bin2hex(random_bytes(16));
 // newUserProject returns a project of the given shape, without the proxy. It doesn't start it.
 func newUserProject(t *testing.T, s shape) *project {
 	t.Helper()
-	p := openProject(t, t.TempDir(), "compose.yaml")
+	p := openProject(t)
 	p.provider, p.service = newProvider(t), cmp.Or(s.service, "app")
 	p.proxy = p.service + "-idemproxy"
 	p.write(t, "compose.yaml", "{}")

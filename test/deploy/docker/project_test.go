@@ -99,7 +99,6 @@ func newAddress() string { return fmt.Sprintf("127.0.1.%d", lastAddress.Add(1)) 
 // A project is a private copy of a Compose example.
 type project struct {
 	dir      string // outside the checkout
-	files    []string
 	host     string // replaces 127.0.0.1 in published ports
 	url      string
 	provider *traffic.Provider // set by useShop
@@ -110,31 +109,58 @@ type project struct {
 // bothProxies returns the services of the two instances.
 func (p *project) bothProxies() []string { return []string{p.proxy, p.proxy + "-2"} }
 
-// newProject copies an example without starting it. It is removed when the test ends.
-func newProject(t *testing.T, files ...string) *project {
+// copyExamples returns a project whose directory is a copy of deploy/docker.
+func copyExamples(t *testing.T) *project {
 	t.Helper()
-	deploy := t.TempDir()
-	for _, dir := range []string{"docker", "prometheus", "grafana"} {
-		check(t, os.CopyFS(filepath.Join(deploy, dir), os.DirFS(filepath.Join(root, "deploy", dir))))
-	}
-	p := openProject(t, filepath.Join(deploy, "docker"), files...)
-	for _, file := range files {
-		p.edit(t, file, `ports: \["127\.0\.0\.1:`, `ports: ["`+p.host+":")
+	p := openProject(t)
+	for from, to := range map[string]string{"docker": ".", "prometheus": "../prometheus", "grafana": "../grafana"} {
+		check(t, os.CopyFS(filepath.Join(p.dir, to), os.DirFS(filepath.Join(root, "deploy", from))))
 	}
 	return p
 }
 
-// openProject gives the project in dir its own name and address. It is removed when the test ends.
-func openProject(t *testing.T, dir string, files ...string) *project {
+// newProject copies an example, and renames its files as their comments say. It doesn't start it.
+func newProject(t *testing.T, files ...string) *project {
 	t.Helper()
-	p := &project{dir: dir, files: files, host: newAddress(), service: "app", proxy: "idemproxy"}
-	p.url = "http://" + p.host + ":8080"
+	p := copyExamples(t)
+	for _, file := range files {
+		p.publishOnOwnAddress(t, file)
+		const advice = "rename this file to "
+		name := strings.TrimPrefix(find(t, read(t, filepath.Join(p.dir, file)), advice+`\S+yaml`), advice)
+		check(t, os.Rename(filepath.Join(p.dir, file), filepath.Join(p.dir, name)))
+	}
+	return p
+}
+
+// newLegacyProject is like newProject, for the legacy example.
+func newLegacyProject(t *testing.T) *project {
+	t.Helper()
+	p := openProject(t)
+	check(t, os.CopyFS(p.dir, os.DirFS(root+"/deploy/docker/legacy")))
+	run(t, exec.Command("cp", root+"/deploy/docker/redeploy.sh", p.dir))
+	p.publishOnOwnAddress(t, "compose.yaml")
+	return p
+}
+
+func (p *project) publishOnOwnAddress(t *testing.T, file string) {
+	t.Helper()
+	p.edit(t, file, `ports: \["127\.0\.0\.1:`, `ports: ["`+p.host+":")
+}
+
+// openProject returns an empty project with its own address, and its own directory, after which
+// Compose names it. It is removed when the test ends.
+func openProject(t *testing.T) *project {
+	t.Helper()
+	p := &project{host: newAddress(), service: "app", proxy: "idemproxy"}
+	name := "test-" + strings.ReplaceAll(p.host, ".", "-")
+	p.dir, p.url = filepath.Join(t.TempDir(), name), "http://"+p.host+":8080"
+	check(t, os.Mkdir(p.dir, 0o755))
 	t.Cleanup(func() {
 		if t.Failed() {
-			logs, _ := p.command("docker", "compose", "logs", "--tail", "15").CombinedOutput()
+			logs, _ := p.command("docker", "compose", "-p", name, "logs", "--tail", "15").CombinedOutput()
 			t.Logf("%s", logs)
 		}
-		p.compose(t, "down", "--volumes", "--timeout", "0")
+		p.compose(t, "-p", name, "down", "--volumes", "--remove-orphans", "--timeout", "0")
 	})
 	return p
 }
@@ -168,18 +194,20 @@ func (p *project) edit(t *testing.T, file, pattern, replacement string) (undo fu
 // useShop replaces the sample application with the test application, as a user would. The shop has
 // no health check, boots slowly, and calls a payment provider outside Docker. It also sets
 // storeTimeout.
-func (p *project) useShop(t *testing.T) {
+func (p *project) useShop(t *testing.T) { p.useShopIn(t, "compose.yaml") }
+
+func (p *project) useShopIn(t *testing.T, file string) {
 	t.Helper()
 	p.provider = newProvider(t)
 	p.edit(t, "config/idemproxy.yaml", `(?m)^store:\n`, "${0}  "+storeTimeout+"\n")
-	p.edit(t, p.files[0], `(?m)^  app:\n    image: .*\n(?:    pull_policy: .*\n)?    command: .*\n    healthcheck: .*\n`,
+	p.edit(t, file, `(?m)^  app:\n    image: .*\n(?:    pull_policy: .*\n)?    command: .*\n    healthcheck: .*\n`,
 		fmt.Sprintf("  app:\n    image: shop:1\n    environment: {LISTEN: \":3000\", BOOT_DELAY: 5s, PROVIDER_URL: %q}\n", p.provider.URL))
 }
 
 func (p *project) command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
 	cmd.Dir = p.dir
-	cmd.Env = append(os.Environ(), "COMPOSE_FILE="+strings.Join(p.files, ":"), "COMPOSE_PROJECT_NAME=test-"+strings.ReplaceAll(p.host, ".", "-"))
+	cmd.Env = cmd.Environ() // so that callers can append to it
 	return cmd
 }
 
@@ -192,6 +220,11 @@ func (p *project) compose(t *testing.T, args ...string) string {
 func (p *project) up(t *testing.T, services ...string) {
 	t.Helper()
 	p.compose(t, append([]string{"up", "--detach", "--wait"}, services...)...)
+	p.awaitApplication(t)
+}
+
+func (p *project) awaitApplication(t *testing.T) {
+	t.Helper()
 	testenv.Eventually(t, "the application responds", func() bool {
 		return traffic.Get(t.Context(), client, p.url+"/payments").Status == http.StatusOK
 	})

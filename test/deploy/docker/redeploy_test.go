@@ -3,6 +3,7 @@
 package docker
 
 import (
+	"cmp"
 	"crypto/rand"
 	"net/http"
 	"os"
@@ -22,7 +23,10 @@ func (p *project) redeploy(services ...string) *exec.Cmd {
 	return p.command("./redeploy.sh", services...)
 }
 
-func (p *project) testRedeploy(t *testing.T) { p.wantReplaced(t, "app") }
+func (p *project) testRedeploy(t *testing.T) {
+	p.wantReplaced(t, "app")
+	wantOwnPayments(t, p)
+}
 
 func (p *project) testRedeployProxies(t *testing.T) {
 	earlier := p.savedLogs(t)
@@ -86,7 +90,7 @@ func TestRedeployFailsSafely(t *testing.T) {
 	p.useShop(t)
 	p.up(t)
 	t.Run("missing image", func(t *testing.T) {
-		defer p.edit(t, p.files[0], "shop:1", "127.0.0.1:1/shop:2")()
+		defer p.edit(t, "compose.yaml", "shop:1", "127.0.0.1:1/shop:2")()
 		p.flawless(t, func() { p.wantRejected(t, p.redeploy("app"), "app", "could not be pulled") })
 	})
 	t.Run("changed key settings", func(t *testing.T) {
@@ -99,7 +103,7 @@ func TestRedeployFailsSafely(t *testing.T) {
 	t.Run("slow request on one proxy", p.testRedeployWithSlowRequest)
 	t.Run("script is killed", p.testRedeployKilled)
 	t.Run("new proxy is never ready", func(t *testing.T) {
-		undo := p.edit(t, p.files[0], "redis:6379", "redis:1")
+		undo := p.edit(t, "compose.yaml", "redis:6379", "redis:1")
 		p.wantRejected(t, p.redeploy("idemproxy", "idemproxy-2"), "idemproxy-2", "did not become ready")
 		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other instance")
 		undo()
@@ -107,7 +111,7 @@ func TestRedeployFailsSafely(t *testing.T) {
 	})
 	t.Run("new application never listens", func(t *testing.T) {
 		result := p.underLoad(t, func(*traffic.Load) {
-			undo := p.edit(t, p.files[0], "BOOT_DELAY: 5s", "BOOT_DELAY: 1h")
+			undo := p.edit(t, "compose.yaml", "BOOT_DELAY: 5s", "BOOT_DELAY: 1h")
 			wantExit(t, withEnv(p.redeploy("app"), "PAUSE_LIMIT=20s"), 1, "was not ready before the pause ended")
 			undo()
 			run(t, withEnv(p.redeploy("app"), "READY_PATH=/health"))
@@ -141,4 +145,73 @@ func (p *project) testRedeployKilled(t *testing.T) {
 		check(t, cmd.Process.Signal(syscall.SIGKILL))
 		_ = cmd.Wait() // returns when the script's children have exited too
 	})
+}
+
+// Compose doesn't remember -f or --env-file, so the script must not deploy without those files. In
+// each case, the files with which the service is started set its STAGE to production.
+func TestRedeployKeepsDefinition(t *testing.T) {
+	parallel(t)
+	p := newUserProject(t, shapes["published port"])
+	p.paste(t)
+	publishProxy(t, p)
+	p.merge(t, `services: {app: {environment: {BOOT_DELAY: 0s, STAGE: "${STAGE:-test}"}}}`)
+	p.up(t)
+	const (
+		production = `echo 'services: {app: {environment: {STAGE: production}}}' >`
+		variable   = `echo STAGE=production >`
+	)
+	for _, c := range []struct {
+		name, setup, flags string
+		afterStart         string
+		needs              string // the assignment without which the script changes nothing
+	}{
+		{name: "second file", setup: production + "compose.prod.yaml", flags: "-f compose.yaml -f compose.prod.yaml", needs: "COMPOSE_FILE=compose.yaml:compose.prod.yaml"},
+		{name: "second directory", setup: production + "prod/compose.yaml", flags: "-f compose.yaml -f prod/compose.yaml", needs: "COMPOSE_FILE=compose.yaml:prod/compose.yaml"},
+		{
+			name: "override file left out", setup: variable + ".env; " + strings.Replace(production, "production", "test", 1) + "compose.override.yaml",
+			flags: "-f compose.yaml", needs: "COMPOSE_FILE=compose.yaml",
+		},
+		{name: "env file", setup: variable + "prod/.env", flags: "--env-file prod/.env", needs: "COMPOSE_ENV_FILES=prod/.env"},
+		{
+			name: "env file that only .env names", setup: variable + "prod.env; echo COMPOSE_ENV_FILES=prod.env >.env",
+			flags: "--env-file prod.env", needs: "COMPOSE_ENV_FILES=prod.env",
+		},
+
+		{name: "old file name", setup: "mv compose.yaml docker-compose.yml; " + production + "docker-compose.override.yml"},
+		{name: "new override file", afterStart: production + "compose.override.yaml; touch -d '1 minute' compose.override.yaml"},
+		{name: "include", setup: "mv compose.yaml base.yaml; echo 'include: [base.yaml]' >compose.yaml; " + variable + ".env"},
+		{name: "default env file", setup: variable + ".env", flags: "--env-file .env"},
+		{name: "files named in .env", setup: production + "prod.yaml; echo COMPOSE_FILE=compose.yaml:prod.yaml >.env"},
+		{
+			name: "one-off container", setup: variable + ".env; " + production + "job.yaml",
+			afterStart: "docker compose -f compose.yaml -f job.yaml run --detach --no-deps app",
+		},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			// The service is started in one release's directory, and deployed from the next one's.
+			first := p.nextRelease(t)
+			run(t, first.shell("mkdir prod; "+cmp.Or(c.setup, ":")))
+			run(t, first.shell("docker compose "+c.flags+" up --detach --no-deps --force-recreate app; "+cmp.Or(c.afterStart, ":")))
+			second := first.nextRelease(t)
+
+			if c.needs != "" {
+				second.wantRejected(t, second.redeploy("app"), "app", c.needs+"\n")
+			}
+			before := p.container(t, "app")
+			run(t, second.shell(c.needs+" ./redeploy.sh app"))
+			after := p.container(t, "app")
+			if env := docker(t, "inspect", "--format", "{{.Config.Env}}", after); after == before || !strings.Contains(env, "STAGE=production") {
+				t.Errorf("got the container %s with %s, want a new one for production", after, env)
+			}
+		})
+	}
+}
+
+// nextRelease copies the project's files to a new directory with the same name.
+func (p *project) nextRelease(t *testing.T) *project {
+	t.Helper()
+	next := *p
+	next.dir = filepath.Join(t.TempDir(), filepath.Base(p.dir))
+	run(t, exec.Command("cp", "-a", p.dir, next.dir))
+	return &next
 }

@@ -1,8 +1,9 @@
 # Your service, one proxy, and one durable Redis.
 #
-#   docker compose -p idemproxy-example -f deploy/docker/compose.yaml up
+#   docker compose -p idemproxy-example -f deploy/docker/compose.single.yaml up
 #   curl -i http://127.0.0.1:8080/payments -H 'Idempotency-Key: order-1' -d '{"amount": 1999}'
 #
+# To adapt it, copy this directory, and rename this file to compose.yaml, which Compose reads by default.
 # Put your routes in config/idemproxy.yaml, and deploy your service with redeploy.sh. Clients can't
 # connect while the proxy itself restarts; compose.ha.yaml avoids that. To add the proxy to a project
 # that you already have, follow docs/guides/compose.md.
