@@ -82,6 +82,9 @@ ip link add cni0 address 02:00:00:00:00:01 type bridge
 ip address add 10.244.0.1/24 dev cni0
 ip link set cni0 up
 echo 1 >/proc/sys/net/ipv4/ip_forward
+# A connection to a Service for which kube-proxy has no rule yet would take the default route, which leads
+# nowhere, and fail with "no route to host" seconds later. Refuse it instead.
+iptables -A OUTPUT -d 10.200.0.0/24 -p tcp -j REJECT --reject-with tcp-reset
 
 start containerd --config containerd.toml
 start etcd --data-dir etcd --unsafe-no-fsync --log-level warn
