@@ -197,6 +197,25 @@ func checkAdminSite(t *testing.T, p *project) {
 	p.up(t)
 }
 
+// A guarded admin site that extends the application must not keep the application's alias.
+func TestGuardedCopyHasOnlyItsOwnAlias(t *testing.T) {
+	parallel(t)
+	p := newUserProject(t, shapes["published port"])
+	p.paste(t)
+	publishProxy(t, p)
+	admin := *p
+	admin.service, admin.proxy, admin.url, admin.provider = "admin", "admin-idemproxy", "http://"+p.host+":8081", newProvider(t)
+	p.merge(t, fmt.Sprintf("services: {admin: {extends: app, environment: {PROVIDER_URL: %q}}}", admin.provider.URL))
+	admin.paste(t)
+	publishProxy(t, &admin)
+
+	tag := strings.Trim(find(t, read(t, root+"/docs/"+string(guide)), "`networks: !override`"), "`")
+	p.edit(t, "compose.yaml", `(?m)^(    extends: app\n    )networks:`, "${1}"+tag)
+	p.up(t)
+	admin.awaitApplication(t)
+	wantOwnPayments(t, p, &admin)
+}
+
 func pointNginxAtProxy(t *testing.T, p *project) {
 	p.merge(t, "services: {nginx: {"+find(t, read(t, root+"/docs/"+string(reference)), `networks: \[default, idemproxy-http]`)+"}}")
 	p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(reference.block(t, "resolver"), "$", "$$"))
@@ -298,6 +317,36 @@ func TestTraefikLabelsAsMapFailLoudly(t *testing.T) {
 	})
 	if res := traffic.Get(t.Context(), client, p.url+"/payments"); res.Status != http.StatusNotFound {
 		t.Errorf("got %v, want 404", res)
+	}
+}
+
+// The payments' router has an allowlist, and a public one leads to another port. They share a second
+// middleware, which must outlast the application's container.
+func TestTraefikRouterForAnotherPort(t *testing.T) {
+	parallel(t)
+	oneTraefik.Lock()
+	t.Cleanup(oneTraefik.Unlock)
+	const (
+		shared   = "'traefik.http.middlewares.tag.headers.customresponseheaders.Tag=1'"
+		payments = "'traefik.http.routers.pay.rule=Host(`HOST`)', 'traefik.http.routers.pay.middlewares=office,tag', " +
+			"'traefik.http.middlewares.office.ipallowlist.sourcerange=10.0.0.0/8,172.16.0.0/12,192.168.0.0/16'"
+		public = "'traefik.http.routers.public.rule=Host(`public.example`)', traefik.http.routers.public.middlewares=tag, " +
+			"traefik.http.routers.public.service=public, traefik.http.services.public.loadbalancer.server.port=4000"
+	)
+	p := newUserProject(t, shape{compose: traefikProject(shared + ", " + payments)})
+	p.paste(t)
+	moveTraefikLabels(t, p)
+	find(t, read(t, root+"/docs/"+string(reference)), "leave that router and its Traefik service where they are")
+	p.merge(t, `services: {app: {environment: {LISTEN: ":3000 :4000"}, labels: [traefik.enable=true, traefik.docker.network=web, `+shared+", "+public+"]}}")
+	p.up(t)
+	p.testRedeploy(t)
+
+	// Only a request from Traefik's own container has an address outside the allowlist.
+	for host, want := range map[string]string{p.host: "403 Forbidden", "public.example": ":4000"} {
+		testenv.Eventually(t, "a stranger's request for "+host+" gets "+want, func() bool {
+			out, _ := p.command("docker", "compose", "exec", "-T", "traefik", "wget", "-SO-", "--header", "Host: "+host, "http://127.0.0.1/payments").CombinedOutput()
+			return strings.Contains(string(out), want)
+		})
 	}
 }
 

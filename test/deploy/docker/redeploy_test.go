@@ -5,6 +5,7 @@ package docker
 import (
 	"cmp"
 	"crypto/rand"
+	"fmt"
 	"net/http"
 	"os"
 	"os/exec"
@@ -214,4 +215,36 @@ func (p *project) nextRelease(t *testing.T) *project {
 	next.dir = filepath.Join(t.TempDir(), filepath.Base(p.dir))
 	run(t, exec.Command("cp", "-a", p.dir, next.dir))
 	return &next
+}
+
+// A payment calls the second service only after two seconds, so a pause always finds some whose call
+// is still to come. The paused proxy of that service then keeps them from finishing.
+func TestRedeployServiceThatCallsAnother(t *testing.T) {
+	parallel(t)
+	s := shapes["published port"]
+	p := newUserProject(t, s)
+	p.paste(t)
+	s.adopt(t, p)
+	billing := *p
+	billing.service, billing.proxy = "billing", "billing-idemproxy"
+	p.merge(t, fmt.Sprintf(`services: {billing: {image: "shop:1", environment: {LISTEN: ":3000", PROVIDER_URL: %q}},
+  app: {environment: {CHARGE_DELAY: 2s, PROVIDER_URL: "http://billing-idemproxy-local:8080/payments"}}}`, p.provider.URL))
+	billing.paste(t)
+	p.addSecondInstance(t, s)
+
+	command := find(t, read(t, root+"/docs/"+string(guide)), "PROXIES=[^`]*")
+	p.flawless(t, func() {
+		p.wantRejected(t, withEnv(p.redeploy("app"), "PAUSE_LIMIT=10s"), "app", "set PROXIES")
+		for _, wrong := range []string{"app", "app-idemproxy biling-idemproxy"} {
+			p.wantRejected(t, withEnv(p.redeploy("app"), "PROXIES="+wrong), "app", "not a running proxy")
+		}
+		for _, service := range []*project{p, &billing} {
+			before := p.container(t, service.service)
+			run(t, p.shell(service.adapt(command)))
+			if p.container(t, service.service) == before {
+				t.Errorf("%s was not replaced", service.service)
+			}
+		}
+		wantExit(t, withEnv(p.redeploy("app"), "PROXIES=app-idemproxy app-idemproxy-2"), 0, "replaced app")
+	})
 }

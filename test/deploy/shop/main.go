@@ -5,13 +5,15 @@
 //	POST /payments?echo            returns the request as the application received it
 //	GET  /                         returns 200 on any path
 //
-// Every response has a Shop-Proxied header that tells whether the request passed through a proxy.
+// Every response has a Shop-Proxied header that tells whether the request passed through a proxy,
+// and a Shop-Address header with the address on which it arrived.
 // The application is configured through the environment:
 //
-//	LISTEN         listen address (default :8080)
+//	LISTEN         listen addresses, separated by spaces (default :8080)
 //	BOOT_DELAY     time before it starts listening, such as 5s
+//	CHARGE_DELAY   time before it calls the payment provider
 //	GRACEFUL       if set, close keep-alive connections and finish running requests before exiting
-//	PROVIDER_URL   URL of the payment provider; see package traffic
+//	PROVIDER_URL   URL of the payment provider (see package traffic), or of another shop
 package main
 
 import (
@@ -25,6 +27,7 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -44,17 +47,26 @@ func main() {
 		os.Exit(0)
 	}()
 
-	boot, err := time.ParseDuration(cmp.Or(os.Getenv("BOOT_DELAY"), "0s"))
-	if err != nil {
-		log.Fatalf("BOOT_DELAY: %v", err)
+	sleepFor("BOOT_DELAY")
+	for addr := range strings.FieldsSeq(cmp.Or(os.Getenv("LISTEN"), ":8080")) {
+		server := &http.Server{Addr: addr, Handler: http.HandlerFunc(serve), ReadHeaderTimeout: time.Minute}
+		go func() { log.Fatal(server.ListenAndServe()) }()
 	}
-	time.Sleep(boot)
-	server := &http.Server{Addr: cmp.Or(os.Getenv("LISTEN"), ":8080"), Handler: http.HandlerFunc(serve), ReadHeaderTimeout: time.Minute}
-	log.Fatal(server.ListenAndServe())
+	select {}
+}
+
+// sleepFor sleeps for the duration in an environment variable, if it is set.
+func sleepFor(variable string) {
+	delay, err := time.ParseDuration(cmp.Or(os.Getenv(variable), "0s"))
+	if err != nil {
+		log.Fatalf("%s: %v", variable, err)
+	}
+	time.Sleep(delay)
 }
 
 func serve(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Shop-Proxied", strconv.FormatBool(r.Header.Get("X-Forwarded-For") != ""))
+	w.Header().Set("Shop-Address", fmt.Sprint(r.Context().Value(http.LocalAddrContextKey)))
 	if stopping.Load() {
 		w.Header().Set("Connection", "close")
 	}
@@ -67,7 +79,8 @@ func serve(w http.ResponseWriter, r *http.Request) {
 		w.Write(request)
 		return
 	}
-	if err := charge(r.URL.Query().Get("id")); err != nil {
+	sleepFor("CHARGE_DELAY")
+	if err := charge(r.FormValue("id")); err != nil {
 		log.Print(err)
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
