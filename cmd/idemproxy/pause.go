@@ -87,6 +87,7 @@ func newPause() *cobra.Command {
 			return pause(cmd.Context(), c, limit, ready, restart, progress)
 		},
 	}
+
 	cmd.Flags().SetInterspersed(false) // flags after COMMAND belong to COMMAND
 	cmd.Flags().StringVarP(&instance.File, "config", "c", "", "select the instance by its configuration `file`, unless --instance or --control is set")
 	cmd.Flags().StringVar(&instance.listen, "instance", "", "select the instance by its server.listen `address` (needed only if this host runs several instances)")
@@ -153,6 +154,7 @@ func pause(
 	if ready != "" && ready[0] != '/' {
 		return cli.Usagef("--ready must be an absolute path, such as /health")
 	}
+
 	fmt.Fprintf(progress, "Queuing new requests, and waiting up to %v for running requests to finish...\n", limit/2)
 	session, err := c.Pause(ctx, limit)
 	if err != nil {
@@ -160,10 +162,12 @@ func pause(
 	}
 	defer session.Close()
 	fmt.Fprintln(progress, "The proxy is paused.")
+
 	runErr := restart()
 	if runErr != nil {
 		runErr = fmt.Errorf("the command failed: %w", runErr)
 	}
+
 	query := url.Values{}
 	if ready != "" {
 		query.Set("ready", ready)
@@ -173,6 +177,7 @@ func pause(
 	if resumeErr == nil {
 		fmt.Fprintln(progress, "The proxy has resumed.")
 	}
+
 	if runErr != nil && resumeErr != nil {
 		return fmt.Errorf("%w; %w", runErr, resumeErr)
 	}

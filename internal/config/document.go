@@ -80,6 +80,7 @@ func parse(file string, data []byte) (docs []ast.Node, diag *Diagnostic) {
 			docs, diag = nil, &Diagnostic{Origin: Origin{file, 1, 1}, Message: "invalid YAML"}
 		}
 	}()
+
 	f, err := parser.ParseBytes(data, 0, parser.AllowDuplicateMapKey())
 	if err != nil {
 		diag = &Diagnostic{Origin: Origin{file, 1, 1}, Message: "invalid YAML: " + firstLine(err.Error())}
@@ -94,6 +95,7 @@ func parse(file string, data []byte) (docs []ast.Node, diag *Diagnostic) {
 		}
 		return nil, diag
 	}
+
 	for _, doc := range f.Docs {
 		if _, directive := doc.Body.(*ast.DirectiveNode); doc.Body != nil && !directive {
 			docs = append(docs, doc.Body)
@@ -179,6 +181,7 @@ func (t *treeBuilder) pairs(values []*ast.MappingValueNode) []pair {
 			merged = append(merged, t.merge(t.node(v.Value))...)
 			continue
 		}
+
 		key := t.node(v.Key)
 		if key.kind != scalar {
 			t.errorf(at, "invalid key; keys must be plain strings")
@@ -191,6 +194,7 @@ func (t *treeBuilder) pairs(values []*ast.MappingValueNode) []pair {
 		}
 		own.pairs = append(own.pairs, pair{key.text, at, value})
 	}
+
 	for _, p := range merged {
 		if _, known := own.get(p.key); !known {
 			own.pairs = append(own.pairs, p)

@@ -110,6 +110,7 @@ func LocalClient(listen string) (*http.Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the proxy's socket: %w", err)
 	}
+
 	var all []string
 	for line := range strings.Lines(string(sockets)) {
 		const listening = "00010000"
@@ -125,6 +126,7 @@ func LocalClient(listen string) (*http.Client, error) {
 		}
 		all = append(all, name)
 	}
+
 	matches := matchingNames(all, listen)
 	switch {
 	case len(all) == 0:

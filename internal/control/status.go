@@ -56,6 +56,7 @@ func (s *Server) status(*http.Request) (any, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read counters: %w", err)
 	}
+
 	status := processStatus{
 		Ready: ready, Conditions: conditions, Warnings: s.Program.Warnings(),
 		Version: s.Version, Go: runtime.Version(), Instance: s.Instance,

@@ -85,6 +85,7 @@ func (r *Record) decodeFields(b []byte, into *Fields) bool {
 	if len(b) == 0 {
 		return true
 	}
+
 	d, fields := decoder{rest: b}, Fields{}
 	firsts := make([]string, 0, 8) // shared backing array; most names have a single value
 	for len(d.rest) > 0 && !d.failed {
@@ -110,6 +111,7 @@ func (r *Record) decodeFields(b []byte, into *Fields) bool {
 				f.value = d.text()
 			}
 		}
+
 		if earlier := fields[f.name]; earlier != nil {
 			if len(earlier) == cap(earlier) {
 				// append grows a long list in small steps, whose garbage no limit counts

@@ -106,6 +106,7 @@ func writeQuota(ctx context.Context, store driver.Store, quota driver.ID, change
 			ttl = max(ttl, time.Until(time.UnixMilli(c.bucket)))
 		}
 	}
+
 	return driver.Update(ctx, store, quota, ttl, func(old driver.Entry) ([]byte, error) {
 		var usage quotaUsage
 		_ = json.Unmarshal(old.Data, &usage) // a missing or unreadable entry counts as empty
@@ -173,6 +174,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
 	if c.slot.quota == "" || c.takenOver {
 		return nil
 	}
+
 	change := &quotaChange{bucket: c.slot.bucket, limit: c.rule.MaxLiveKeysPerScope}
 	err := c.ledger.quotas.submit(ctx, c.slot.quota, change)
 	// If the write may or may not have been applied, assume that the key was counted and let the
@@ -183,6 +185,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
 	if err == nil && change.retryAfter == 0 {
 		return nil
 	}
+
 	c.slot = quotaSlot{}
 	switch {
 	case err != nil && c.rule.OnStoreFailure == policy.StorePassThrough:
@@ -191,6 +194,7 @@ func (c *Claim) acquireSlot(ctx context.Context) *rejection.Rejection {
 		c.inDoubt = true
 		return StoreFailure(err).Rejection
 	}
+
 	c.inDoubt = c.Release(ctx) != nil
 	r := rejection.New(rejection.TooManyKeys, "You have reached the limit of %d unexpired idempotency keys. The request was not forwarded. Retry with the same key after one of your earlier keys expires.", change.limit)
 	r.RetryAfter = change.retryAfter

@@ -157,6 +157,7 @@ func (l *Ledger) decideInChain(
 	if record.isOriginalRequest(id, op) {
 		return l.replayRedirect(ctx, op, root, record), nil
 	}
+
 	chain, err := ReadChain(ctx, l.store, root)
 	if err != nil {
 		return StoreFailure(driver.Exists(err)), nil
@@ -164,6 +165,7 @@ func (l *Ledger) decideInChain(
 	if i := slices.IndexFunc(chain, func(e driver.Entry) bool { return e.ID == id }); i >= 0 {
 		return l.decideExisting(ctx, rule, hop(*op, id, chain[:i]), chain[i])
 	}
+
 	last := chain[len(chain)-1]
 	switch {
 	case nextHop(root.ID, last) != id:
@@ -182,6 +184,7 @@ func (l *Ledger) decideInChain(
 	case len(chain) > maxHops:
 		return Decision{Rejection: rejection.New(rejection.KeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}, nil
 	}
+
 	parent, err := DecodeRecord(last.Data)
 	if err != nil {
 		return StoreFailure(err), nil
@@ -326,6 +329,7 @@ func (l *Ledger) replayRedirect(
 	if d.Rejection == nil || d.Rejection.Reason != rejection.ReplayScope || record.NotStored {
 		return d
 	}
+
 	root := found
 	if op.IsHop() {
 		root = op.Ancestors[0]
@@ -333,6 +337,7 @@ func (l *Ledger) replayRedirect(
 	if rej := l.requireChallenge(ctx, root, record); rej != nil {
 		return Decision{Rejection: rej}
 	}
+
 	bare := &Record{Time: record.Time, Status: record.Status, Header: Fields{}}
 	for name, values := range record.Header {
 		if name == "Location" || strings.HasPrefix(name, "Access-Control-") {

@@ -24,6 +24,7 @@ func (r *Record) reduceFor(rule *policy.Rule) *Record {
 	if rule.RecordResponse != policy.RecordStatus {
 		return r
 	}
+
 	bare := *r
 	bare.Header, bare.Trailer, bare.Body, bare.Parts = Fields{}, nil, nil, Parts{}
 	bare.NotStored, bare.Cause = false, ""
@@ -33,6 +34,7 @@ func (r *Record) reduceFor(rule *policy.Rule) *Record {
 			bare.Header[name] = values
 		}
 	}
+
 	code := slices.Concat(r.Header["Grpc-Status"], r.Trailer["Grpc-Status"])
 	media := r.Header["Content-Type"]
 	if len(code) == 0 || len(media) == 0 || !strings.HasPrefix(media[0], "application/grpc") {

@@ -50,6 +50,7 @@ func (l *Ledger) Wait(ctx context.Context, rule *policy.Rule, op policy.Operatio
 		if !d.InProgress() || ctx.Err() != nil {
 			return d
 		}
+
 		// the request was redirected, so wait for the hop that is running
 		if d.Operation.ID != op.ID {
 			op, queueID = *d.Operation, d.Operation.ID
@@ -80,6 +81,7 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 	case <-q.decided:
 	}
 	q.catchUp(c, outwaited)
+
 	for delay := minWaitInterval; ; delay = min(2*delay, maxWaitInterval) {
 		select {
 		case <-q.decided:
@@ -93,6 +95,7 @@ func (l *Ledger) wait(ctx context.Context, c *Claim, q *waitQueue, queueID drive
 		case <-ctx.Done():
 			return InProgress(c.rule.Lease)
 		}
+
 		found, err := q.poll(ctx, c)
 		switch {
 		case errors.Is(err, driver.ErrUnreadable), errors.Is(err, errChainChanged):

@@ -43,6 +43,7 @@ func (m *Metrics) Totals() (Totals, error) {
 	if err != nil {
 		return Totals{}, fmt.Errorf("gather counters: %w", err)
 	}
+
 	totals := Totals{Routes: map[string]Counts{}, Store: map[string]Timing{}}
 	for _, family := range families {
 		for _, metric := range family.GetMetric() {
@@ -54,6 +55,7 @@ func (m *Metrics) Totals() (Totals, error) {
 					labelValue = label.GetValue()
 				}
 			}
+
 			name := family.GetName()
 			switch name {
 			case "idemproxy_store_duration_seconds":

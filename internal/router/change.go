@@ -165,6 +165,7 @@ func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 	if !ok {
 		return nil
 	}
+
 	query, header := url.Values{}, http.Header{}
 	for _, rule := range []*policy.Rule{a, b} {
 		for name, value := range rule.Query {
@@ -174,6 +175,7 @@ func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
 			header.Set(name, value)
 		}
 	}
+
 	// Try three paths: the common path; its parent, which a pattern ending in a slash or {$} also
 	// matches; and a path that is too deep for any wildcard other than {rest...}.
 	for _, p := range []string{common, path.Dir(common), common + strings.Repeat("/any", 32)} {

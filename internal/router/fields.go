@@ -156,6 +156,7 @@ func (rs *Router) scanHeader(seen Fields, h http.Header) {
 	record := func(group *conditionGroup, f field) {
 		seen.record(group, f, appendValueKey(make([]byte, 0, keySize), f.value))
 	}
+
 	for name, values := range h {
 		group := rs.headers.named(plainHeaderName(name))
 		if group == nil {
@@ -171,11 +172,13 @@ func (rs *Router) scanHeader(seen Fields, h http.Header) {
 			}
 		}
 	}
+
 	if group := rs.headers.named("Soapaction"); group != nil {
 		for action := range attributes(h.Get("Content-Type"), "action", cutSOAPAction) {
 			record(group, field{"Soapaction", action, false})
 		}
 	}
+
 	// A header that is listed in Connection is not forwarded, which counts as another value.
 	for _, value := range h["Connection"] {
 		for name := range strings.SplitSeq(value, ",") {

@@ -45,6 +45,7 @@ func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 		out = req.WithContext(req.Context())
 		out.Body, out.GetBody = body, body.rewind
 	}
+
 	for start, retries := time.Now(), 0; ; retries++ {
 		c, err := h.reserve(req)
 		if err != nil {
@@ -55,6 +56,7 @@ func (h *http2) RoundTrip(req *http.Request) (*http.Response, error) {
 		if err == nil {
 			return res, nil
 		}
+
 		c.abort()
 		inTime := retries == 0 || time.Since(start) < h.upstream.config.ConnectTimeout
 		if retry && req.Context().Err() == nil && inTime {
@@ -78,6 +80,7 @@ func (h *http2) send(c *http2Conn, req *http.Request) (res *http.Response, retry
 		WroteHeaders: func() { s.opened.Store(true) },
 		WroteRequest: func(info httptrace.WroteRequestInfo) { s.sent.Store(info.Err == nil) },
 	}
+
 	res, err = c.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	switch {
 	case err == nil && !isValidStatus(res.StatusCode):
@@ -123,6 +126,7 @@ func (h *http2) reserve(req *http.Request) (*http2Conn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err // don't waste a connection
 	}
+
 	for c := h.pop(); c != nil; c = h.pop() {
 		// Reserve fails only after net/http's read loop has seen a close or a GOAWAY frame. That
 		// loop can lag on a busy machine, so also discard a connection whose socket is closed or
@@ -141,6 +145,7 @@ func (h *http2) reserve(req *http.Request) (*http2Conn, error) {
 		}
 		_ = c.Close()
 	}
+
 	c, err := h.connect(ctx)
 	if err != nil {
 		return nil, err

@@ -91,11 +91,13 @@ func (h *http2) handshake(ctx context.Context, conn net.Conn) (*http.ClientConn,
 		HTTP2:                  &http.HTTP2Config{MaxReceiveBufferPerStream: maxWindow, MaxReadFrameSize: maxFrameSize},
 	}
 	t.Protocols.SetUnencryptedHTTP2(true) // conn already includes any TLS
+
 	// The connection outlives the request, so it must not keep the values of the request's context.
 	c, err := t.NewClientConn(context.Background(), "http", h.upstream.address)
 	if err != nil {
 		return nil, err
 	}
+
 	// keeps the idle timeout from closing the connection; failures are reported below
 	_ = c.Reserve()
 	select {

@@ -27,6 +27,7 @@ func (u unguarded) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 		return res, err
 	}
+
 	res, err := u.http1.RoundTrip(req)
 	if errors.Is(err, errIdleClosed) && repeatable(req) {
 		if retry := rewind(req); retry != nil {
@@ -36,6 +37,7 @@ func (u unguarded) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b, ok := res.Body.(*body)
 	if !ok {
 		return res, nil

@@ -103,6 +103,7 @@ func (c *conn) write(req *http.Request) error {
 		writers.Put(c.writer)
 		c.writer = nil
 	}()
+
 	_, err := c.writer.Write(appendHeader(c.writer.AvailableBuffer(), req))
 	// If the body is streamed from the client, flush the header now, because the client may wait
 	// for a response before it sends the body.
@@ -118,6 +119,7 @@ func (c *conn) write(req *http.Request) error {
 	if err == nil {
 		err = c.writer.Flush()
 	}
+
 	// If the upstream stopped reading the request, keep the connection open so that its response (a
 	// 413, for example) can still be read.
 	failedMidway := c.writeFailed.Load() && c.written.Load() > 0

@@ -30,6 +30,7 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 	maps.Copy(t.Routes, s.found)
 	maps.Copy(t.seen, s.seen)
 	cursor, renewed := s.cursor, time.Now()
+
 	for failures := 0; failures < maxAttempts; {
 		start, pause := time.Now(), pollInterval
 		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor,
@@ -46,9 +47,11 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 			cursor, failures = next, 0
 			pause = min(pause, pauseFactor*time.Since(start)) // a longer pause would risk the lease
 		}
+
 		if !task.Sleep(ctx, pause) {
 			break
 		}
+
 		if time.Since(renewed) >= pollInterval {
 			interim := state{s.result.raisedTo(t.Routes), cursor, t.Routes, t.seen}
 			c.report(interim.result)

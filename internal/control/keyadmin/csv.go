@@ -99,6 +99,7 @@ func ReadCSV(data []byte) ([]Row, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var rows []Row
 	var errs []error
 	lines := map[string]int{} // by key_hash
@@ -113,6 +114,7 @@ func ReadCSV(data []byte) ([]Row, error) {
 		if strings.TrimSpace(strings.Join(cells, "")) == "" {
 			continue
 		}
+
 		named := make(map[string]string, len(cells))
 		for i, name := range columns {
 			named[name] = cells[i]
@@ -128,6 +130,7 @@ func ReadCSV(data []byte) ([]Row, error) {
 		}
 		rows, lines[string(row.Key.ID)] = append(rows, row), row.Line
 	}
+
 	if len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
@@ -169,6 +172,7 @@ func parseRow(cells map[string]string) (row Row, err error) {
 	if err != nil {
 		return row, err
 	}
+
 	row.Outcome = Outcome(strings.NewReplacer(" ", "-", "_", "-").Replace(strings.ToLower(cell("outcome"))))
 	hasResponse := cell("response_status")+cell("response_headers")+cell("response_body") != ""
 	switch {
@@ -179,6 +183,7 @@ func parseRow(cells map[string]string) (row Row, err error) {
 	case row.Outcome == "":
 		return row, nil
 	}
+
 	row.Key.Cause = new(cell("cause"))
 	if err := checkResolvable(dedup.KeyState(cell("state")), row.Key, hasResponse); err != nil {
 		return row, err
@@ -188,6 +193,7 @@ func parseRow(cells map[string]string) (row Row, err error) {
 	if err != nil || row.Key.Since.IsZero() {
 		return row, errors.New("since: must be the exported timestamp, such as 2026-03-01T12:34:56.789Z; in a spreadsheet, import the column as text")
 	}
+
 	if hasResponse {
 		row.Key.Response, err = parseResponse(cell("response_status"), cell("response_headers"), cells["response_body"])
 	}

@@ -63,6 +63,7 @@ func details(e driver.Entry) KeyDetails {
 	if e.State == driver.Free {
 		return k
 	}
+
 	r, err := dedup.DecodeRecord(e.Data)
 	if err != nil {
 		if e.State == driver.Recorded {
@@ -70,6 +71,7 @@ func details(e driver.Entry) KeyDetails {
 		}
 		return k
 	}
+
 	k.Route, k.Instance, k.Since, k.Cause = r.Route, r.Instance, r.Time, string(r.Cause)
 	if e.State == driver.Unknown && k.Cause == "" {
 		k.Cause = CauseCrash
@@ -78,6 +80,7 @@ func details(e driver.Entry) KeyDetails {
 	k.Reference, k.ReferenceUnreliable = r.Request.Reference, r.Request.ReferenceUnreliable
 	k.Status, k.MatchesErrorIf, k.NotStored = r.KnownStatus(), r.MatchesErrorIf, r.NotStored
 	k.Size += int(r.Parts.Length)
+
 	// The record's strings point into e.Data, and would keep the whole response in memory.
 	for _, s := range []*string{&k.Route, &k.Instance, &k.Cause, &k.Method, &k.Path, &k.RequestID, &k.Reference} {
 		*s = strings.Clone(*s)

@@ -31,6 +31,7 @@ func (r *Rule) CandidateIDs(key string, header Header) ([]Candidate, *rejection.
 		slices.ContainsFunc(r.Identity.From, func(s selector.Selector) bool { return !s.InHeader() }) {
 		return nil, rejection.New(rejection.InvalidIdentity, "The scope of this route's keys depends on the request's URL or body, so a key can be looked up only by its key_hash or reference.")
 	}
+
 	scope, rejected := r.Scope(header, nil)
 	if rejected == nil {
 		scope, rejected = r.completeScope(scope, selector.Request{Header: header})
@@ -38,6 +39,7 @@ func (r *Rule) CandidateIDs(key string, header Header) ([]Candidate, *rejection.
 	if rejected != nil {
 		return nil, rejected
 	}
+
 	var candidates []Candidate
 	parsed, rejected := parseKey(key, r.MaxKeyLength)
 	if rejected == nil && len(r.HeaderName) > 0 {
@@ -46,6 +48,7 @@ func (r *Rule) CandidateIDs(key string, header Header) ([]Candidate, *rejection.
 	for _, derived := range r.derivations(key) {
 		candidates = append(candidates, Candidate{r.storeID(scope.derivedID(derived)), derived.Description})
 	}
+
 	switch {
 	case len(candidates) > 0:
 		return candidates, nil

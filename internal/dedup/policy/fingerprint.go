@@ -56,6 +56,7 @@ func (f *FingerprintRule) Of(req selector.Request) FullFingerprint {
 	if !f.Enabled {
 		return FullFingerprint{}
 	}
+
 	path, query, hasQuery := strings.Cut(req.Target, "?")
 	b := make([]byte, 0, 1024)
 	b = append(b, fingerprintVersion)
@@ -74,6 +75,7 @@ func (f *FingerprintRule) Of(req selector.Request) FullFingerprint {
 	for _, name := range f.Cookies {
 		b = appendValues(appendPart(append(b, tagCookie), name), selector.Cookies(req.Header, name))
 	}
+
 	h := sha256.New()
 	h.Write(b)
 	if slices.Contains(f.Parts, PartBody) && !f.writeParsedBody(h, req) {

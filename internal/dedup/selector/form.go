@@ -68,6 +68,7 @@ func ParseMultipart(body []byte, boundary string) ([]FormPart, error) {
 	if !ok {
 		return nil, errMalformedForm
 	}
+
 	var parts []FormPart
 	for parsed := 0; ; {
 		if end, last := bytes.CutPrefix(rest, []byte("--")); last {
@@ -76,6 +77,7 @@ func ParseMultipart(body []byte, boundary string) ([]FormPart, error) {
 			}
 			return parts, nil
 		}
+
 		var raw []byte
 		rest, ok = bytes.CutPrefix(rest, []byte("\r\n"))
 		if ok {
@@ -85,6 +87,7 @@ func ParseMultipart(body []byte, boundary string) ([]FormPart, error) {
 		if !ok || !complete {
 			return nil, errMalformedForm
 		}
+
 		parsed += len(header)
 		if parsed > maxParsed {
 			return nil, errComplexForm
@@ -107,12 +110,14 @@ func parsePart(header, content []byte) (p FormPart, ok bool) {
 		}
 		name = strings.ToLower(name)
 		p.Header = append(p.Header, HeaderLine{name, strings.Trim(value, " \t")})
+
 		if name != "content-disposition" {
 			continue
 		}
 		if len(value) > maxDisposition {
 			return p, false
 		}
+
 		disposition, params, err := mime.ParseMediaType(value)
 		if err != nil || disposition != "form-data" {
 			return p, false

@@ -30,6 +30,7 @@ func WildcardValues(pattern, target string) map[string]string {
 		}
 		segments[i] = segment
 	}
+
 	values := map[string]string{}
 	for i, want := range strings.Split(pattern, "/")[1:] {
 		name, rest := wildcardName(want)

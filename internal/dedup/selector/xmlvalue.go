@@ -71,6 +71,7 @@ func (x *XML) elementValue(e *etree.Element) XMLValue {
 	if known {
 		return value
 	}
+
 	hasChildren := false
 	for rest := e.Child; len(rest) > 0 && !value.Ambiguous; {
 		var part XMLValue
@@ -87,6 +88,7 @@ func (x *XML) elementValue(e *etree.Element) XMLValue {
 			value = XMLValue{Ambiguous: true}
 		}
 	}
+
 	isReference := value.Is("") && slices.ContainsFunc(e.Attr, func(a etree.Attr) bool { return hasName(a, "href") })
 	value.Ambiguous, value.HasChildren = value.Ambiguous || isReference, hasChildren
 	if hasChildren {

@@ -25,6 +25,7 @@ func (w *Waits) awaitResume(limit <-chan time.Time) *rejection.Rejection {
 	if paused == nil {
 		return nil
 	}
+
 	end := w.begin(Pause)
 	if end == nil {
 		return Overloaded()
@@ -36,6 +37,7 @@ func (w *Waits) awaitResume(limit <-chan time.Time) *rejection.Rejection {
 	case <-client.Done():
 	case <-serving.Done():
 	}
+
 	switch {
 	case client.Err() != nil:
 		// This rejection only stops the request, and is never sent. A client can leave just after

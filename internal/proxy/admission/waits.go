@@ -91,6 +91,7 @@ func (w *Waits) AdmitNewKey() Obstacle {
 	if upstreamNotReady {
 		return Upstream
 	}
+
 	// With a fixed capacity, the request joins the backlog here, because a free turn saves the read
 	// that precedes a wait. Otherwise, it joins only after that read, so that the window doesn't
 	// grow while the store hangs.

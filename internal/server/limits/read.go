@@ -38,6 +38,7 @@ func (r *Reservation) ReadResponse(
 	if expected < 0 || expected >= limit {
 		expected = limit - 1
 	}
+
 	b, err := read(io.LimitReader(body, limit), expected, func(n int64) error {
 		used += n
 		reserved := r.bytes - before
@@ -54,6 +55,7 @@ func (r *Reservation) ReadResponse(
 		}
 		return r.growBlocking(ctx, deadline, max(used, want)-reserved)
 	})
+
 	size := int64(cap(b))
 	if cap(b)-len(b) > smallReservation {
 		b, size = bytes.Clone(b), int64(len(b))

@@ -78,6 +78,7 @@ func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 		r.scan(l.accounts, now)
 		time.AfterFunc(scanInterval, func() { l.expire(r, now) })
 	}
+
 	flood := r == &l.byBuffers || r.suspect+r.freeing >= 2*l.unit()
 	var victims []candidate
 	need -= r.freeing
@@ -94,6 +95,7 @@ func (l *Limits) reclaim(r *ranking, need int64, minStall time.Duration) bool {
 			victims, need = append(victims, c), need-c.size
 		}
 	}
+
 	for _, c := range victims {
 		c.reclaimed = now
 		l.byBytes.freeing += c.bytes

@@ -77,6 +77,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 			q.body.window = min(q.body.window, r.ContentLength)
 		}
 	}
+
 	share, cost, connHeaders := limits.ShareGuarded, requestCost+q.header+q.body.window, int64(0)
 	if r.ProtoMajor == 2 {
 		cost += streamCost
@@ -91,6 +92,7 @@ func (s *Server) Begin(q *Request, w http.ResponseWriter, r *http.Request) {
 			q.conn.keep(http2ConnCost)
 		}
 	}
+
 	l.Open(&q.Account, q)
 	if q.header > ordinaryHeaderCost {
 		share = limits.ShareCostly
@@ -213,6 +215,7 @@ func (q *Request) End() {
 		}
 		q.conn.keep(kept)
 	}
+
 	// Close may wait for a busy lock, and net/http has yet to send the end of the response. Detach
 	// comes last, because the connection then counts as idle, and may be closed to free memory.
 	q.Close()

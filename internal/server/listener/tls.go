@@ -26,6 +26,7 @@ func serverTLS(c TLS, report livefile.Reporter) (*tls.Config, error) {
 	if c.CertFile == "" {
 		return nil, nil
 	}
+
 	pair, err := livefile.KeyPair(report, c.CertFile, c.KeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("server.tls: %w", err)
@@ -38,6 +39,7 @@ func serverTLS(c TLS, report livefile.Reporter) (*tls.Config, error) {
 	if c.ClientCAFile == "" {
 		return config, nil
 	}
+
 	pool, err := livefile.New(report, func() (*x509.CertPool, error) {
 		return setting.ReadCertPool(c.ClientCAFile)
 	}, c.ClientCAFile)

@@ -149,6 +149,7 @@ func (b *Batcher[T]) dispatch() {
 	if len(b.queue) == 0 || b.inFlight >= b.maxInFlight {
 		return
 	}
+
 	now := time.Now()
 	wait := b.interval() - now.Sub(b.lastStart)
 	urgent := b.inFlight < eager || len(b.queue) >= MaxSize
@@ -158,6 +159,7 @@ func (b *Batcher[T]) dispatch() {
 		// Nothing announces a new connection, so poll for one, but less often as a stall goes on.
 		due, wait = false, max(minInterval, now.Sub(b.lastStart)/8)
 	}
+
 	switch {
 	case due:
 		b.inFlight, b.lastStart, b.starting = b.inFlight+1, now, true

@@ -42,6 +42,7 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 	case next.State == Free:
 		updated.State = expected.State
 	}
+
 	switch {
 	case !s.matches(now, expected) && s.State == updated.State && s.Token == updated.Token:
 		return Stored{}, Repeated
@@ -50,6 +51,7 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 	case next.IsDelete():
 		return Stored{}, Removed
 	}
+
 	if next.Lease != 0 {
 		updated.LeaseEnd = now + Millis(next.Lease)
 	}

@@ -101,6 +101,7 @@ func (f *file) loadIndex(path string, now int64) error {
 	if info.Size() == 0 {
 		return fmt.Errorf("file is empty: %w", fs.ErrNotExist)
 	}
+
 	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: lockWait, NoStatistics: true})
 	if err != nil {
 		return err
@@ -183,12 +184,14 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
+
 	f.db.AllocSize = 0 // disable bbolt's preallocation; file.extend preallocates instead
 	info, err := f.raw.Stat()
 	if err != nil {
 		return err
 	}
 	f.allocated = info.Size()
+
 	err = f.db.Update(func(tx *bbolt.Tx) error {
 		if f.txID != 0 && tx.ID() != f.txID+1 {
 			// another process wrote to the file after loadIndex; openFile reports ErrTimeout as "in
@@ -202,6 +205,7 @@ func (f *file) open(path string, isNew bool) (err error) {
 	if err != nil {
 		return err
 	}
+
 	// sync the directory so that its entry for the file survives a power failure
 	return syncDir(filepath.Dir(path))
 }

@@ -203,6 +203,7 @@ func (s *Store) List(
 	if cursor != "" && err != nil {
 		return nil, "", driver.NotApplied(driver.ErrInvalidCursor)
 	}
+
 	err = recoverPanics(func() error {
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
 		defer cancel()
@@ -211,6 +212,7 @@ func (s *Store) List(
 			return err
 		}
 		defer func() { _ = tx.Rollback() }()
+
 		c, now := tx.Bucket([]byte(bucketName)).Cursor(), s.now()
 		k, v := c.Seek(key(after + 1))
 		for ; k != nil && limit > 0; k, v = c.Next() {

@@ -44,6 +44,7 @@ func (s *Store) submit(ctx context.Context, sw *pendingSwap) error {
 	if _, err := s.begin(ctx); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	select {
@@ -53,6 +54,7 @@ func (s *Store) submit(ctx context.Context, sw *pendingSwap) error {
 	case <-ctx.Done():
 		return driver.NotApplied(ctx.Err())
 	}
+
 	stop := s.ctx.Done()
 	for {
 		select {
@@ -94,6 +96,7 @@ func (s *Store) writeLoop() {
 			}
 			continue
 		}
+
 		for len(old) < expireBatch+len(batch) && len(s.expired) > 0 {
 			old = append(old, <-s.expired...)
 		}

@@ -91,10 +91,12 @@ func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	if err != nil || swapped {
 		return Loss{}, false
 	}
+
 	var written int64
 	if _, err := fmt.Sscan(string(found.Data), &loss.Found, &written); err == nil && loss.Found > 0 {
 		loss.From = time.UnixMilli(written)
 	}
+
 	// Confirm the loss with a write, which a lagging read-only replica rejects. The write keeps the
 	// old counter under a new token, so if its reply is lost, the next call finds the same loss.
 	token := driver.NewToken()
@@ -109,6 +111,7 @@ func (m *marker) advance(ctx context.Context) (loss Loss, lost bool) {
 	case !swapped:
 		return Loss{}, false
 	}
+
 	mayHaveExpired := found.State == driver.Free && time.Since(loss.LastWrite) >= maxOutage
 	return loss, !mayHaveExpired && !reported
 }

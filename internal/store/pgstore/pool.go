@@ -55,6 +55,7 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	pool.MaxConns = int32(c.MaxConns)
 	if err := setIdleDefaults(pool); err != nil {
 		return nil, err
@@ -68,6 +69,7 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 	// Only transact prepares statements, because it knows whether a pooler is in the way.
 	pool.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec
 	pool.ConnConfig.StatementCacheCapacity, pool.ConnConfig.DescriptionCacheCapacity = 0, 0
+
 	multiHost := isMultiHost(pool.ConnConfig)
 	if multiHost && pool.ConnConfig.ValidateConnect == nil {
 		pool.ConnConfig.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
@@ -78,6 +80,7 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 			pool.ConnConfig.ConnectTimeout = min(c.ConnectTimeout, hostTimeout)
 		}
 	}
+
 	pool.BeforeConnect = func(_ context.Context, conn *pgx.ConnConfig) error {
 		now, err := c.parse()
 		if err == nil {
@@ -175,6 +178,7 @@ func parseURL(address string) (*pgxpool.Config, error) {
 		}
 		return nil, errors.New("invalid PostgreSQL URL; use " + urlForm)
 	}
+
 	for name := range parsed.ConnConfig.RuntimeParams {
 		switch {
 		case slices.Contains(ignoredParams, name):

@@ -39,6 +39,7 @@ func (s *Store) run(
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
+
 	maybeApplied, start := false, time.Now()
 	for failures, blocked := 0, 0; ; {
 		// load first, because another call may create the table during the query
@@ -54,6 +55,7 @@ func (s *Store) run(
 		if s.awaitRepeat(ctx, err, &blocked, time.Since(start)) {
 			continue
 		}
+
 		if sent && !isNotApplied(err) {
 			maybeApplied = true
 		}

@@ -92,6 +92,7 @@ func transact(ctx context.Context, conn *pgx.Conn, prepare bool, steps ...step) 
 	if err != nil {
 		return err
 	}
+
 	prepared, binary := sessionOf(conn).prepared, []int16{pgx.BinaryFormatCode}
 	pipeline := conn.PgConn().StartPipeline(ctx)
 	for i, st := range steps {
@@ -105,10 +106,12 @@ func transact(ctx context.Context, conn *pgx.Conn, prepare bool, steps ...step) 
 			pipeline.SendQueryPrepared(st.name, params[i], binary, binary)
 		}
 	}
+
 	err = receive(conn, pipeline, steps)
 	// Ignore any further error. The server may report a cancellation after it has confirmed the
 	// commit.
 	_ = pipeline.Close()
+
 	switch {
 	case prepare && isStale(err):
 		_ = conn.Close(ctx) // its replacement prepares the statements again

@@ -112,6 +112,7 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	if err := conn.SetDeadline(deadline); err != nil {
 		return nil, err
 	}
+
 	args := []string{"hello", "2"}
 	if password != "" {
 		args = append(args, "auth", cmp.Or(username, "default"), password)
@@ -120,6 +121,7 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	if d.optionalAuth && bytes.HasPrefix(reply, []byte("-WRONGPASS")) {
 		reply, err = roundTrip(conn, args[:2])
 	}
+
 	text := string(reply)
 	switch {
 	case errors.Is(err, io.EOF):
@@ -152,6 +154,7 @@ func roundTrip(conn net.Conn, args []string) ([]byte, error) {
 	if _, err := conn.Write(request); err != nil {
 		return nil, err
 	}
+
 	const maxReply = 64 << 10
 	r := bufio.NewReader(io.LimitReader(conn, maxReply))
 	var reply []byte

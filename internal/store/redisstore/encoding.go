@@ -36,6 +36,7 @@ func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry
 	if next.IsDelete() {
 		return in.with(&in.expected, ""), nil
 	}
+
 	version := writtenVersion(expected, next)
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("invalid entry: the state is missing or the token has the wrong length")
@@ -49,6 +50,7 @@ func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry
 		return in.with(&in.expected, encodeVersion(version), &in.ttl,
 			&in.value, driver.Millis(next.Lease), next.Data == nil), nil
 	}
+
 	var margin int64
 	if claims {
 		in.ttl = max(in.ttl, driver.Millis(next.Lease))
@@ -65,6 +67,7 @@ func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if reply == int64(0) {
 		return driver.Entry{}, nil
 	}
+
 	list, _ := reply.([]any)
 	if len(list) != 3 {
 		return driver.Entry{}, driver.ErrUnreadable
@@ -80,6 +83,7 @@ func decode(id driver.ID, reply any) (driver.Entry, error) {
 	if state <= 0 || err != nil {
 		return driver.Entry{}, driver.ErrUnreadable
 	}
+
 	// a substring would keep the whole reply in memory
 	token := strings.Clone(value[4:versionLength])
 	stored := driver.Stored{

@@ -91,6 +91,7 @@ func (s *Store) scan(
 	if n == len(addresses) {
 		return nil, next, nil
 	}
+
 	master := masters[addresses[n]]
 	keys, position, err := master.Scan(ctx, at.position, globSpecial.ReplaceAllString(s.keyPrefix, `\$0`)+"*", int64(limit)).Result()
 	switch {
@@ -101,6 +102,7 @@ func (s *Store) scan(
 	case n+1 < len(addresses):
 		next = cursor{address: addresses[n+1]}
 	}
+
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !s.holdsOperation(key) })
 	if skipRecorded {
 		keys = withoutRecorded(ctx, master, keys)

@@ -86,6 +86,7 @@ func (s *Store) Swap(
 	if err != nil {
 		return found, false, driver.NotApplied(err)
 	}
+
 	if isNewClaim(expected, next) {
 		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
 			found, err = s.Get(ctx, id)
@@ -104,6 +105,7 @@ func (s *Store) Swap(
 			}
 		}
 	}
+
 	reply, err := s.run(ctx, swap)
 	if err != nil {
 		return found, false, err

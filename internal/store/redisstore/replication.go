@@ -75,6 +75,7 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 	if err == nil {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout.Duration/2)
 	defer cancel()
 	rollback := driver.Entry{}
@@ -87,6 +88,7 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 	if rollbackErr == nil {
 		_, rollbackErr = s.run(ctx, swap)
 	}
+
 	switch {
 	case rollbackErr != nil:
 		// Format rollbackErr with %v instead of %w. If the returned error wrapped ErrNotApplied,
@@ -143,6 +145,7 @@ func (s *Store) replicatedVersion(ctx context.Context, id driver.ID) (version st
 	case <-ctx.Done():
 		return "", fmt.Errorf("wait for replicas: %w", ctx.Err())
 	}
+
 	pipe := master.Pipeline()
 	touch := pipe.Eval(ctx, luaTouch, []string{s.key(id)})
 	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout.Duration/2))

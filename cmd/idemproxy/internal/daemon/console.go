@@ -49,6 +49,7 @@ func (c consoleCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
 	for _, f := range fields {
 		f.AddTo(values)
 	}
+
 	words := []string{entry.Time.Format(time.TimeOnly)}
 	take := func(label, key string) {
 		if value, ok := values.Fields[key]; ok {
@@ -56,6 +57,7 @@ func (c consoleCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
 			delete(values.Fields, key)
 		}
 	}
+
 	if entry.Level != zapcore.InfoLevel {
 		words = append(words, entry.Level.CapitalString())
 	}
@@ -70,6 +72,7 @@ func (c consoleCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
 	for _, f := range fields {
 		take(f.Key+"=", f.Key)
 	}
+
 	_, err := fmt.Fprintln(c.out, strings.Join(words, " "))
 	return err
 }

@@ -86,6 +86,7 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 	if slow, err := time.ParseDuration(r.URL.Query().Get("slow")); err == nil {
 		time.Sleep(min(slow, 30*time.Second))
 	}
+
 	if r.Pattern == exactlyOncePattern {
 		p.operation = r.Header.Get("Idempotency-Operation")
 		p.digest = sha256.Sum256(fmt.Appendf(nil, "%q %q %d %q",
@@ -96,6 +97,7 @@ func (a *paymentsAPI) charge(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, http.StatusUnprocessableEntity, map[string]string{"error": "the operation ID belongs to another request"})
 		return
 	}
+
 	if isFirst && r.URL.Query().Get("drop") == "first" {
 		panic(http.ErrAbortHandler) // closes the connection without a response
 	}
