@@ -57,6 +57,7 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 	if err := os.Chmod(b.dir, 0o711); err != nil {
 		return err
 	}
+
 	if b.self, err = os.Executable(); err != nil {
 		return err
 	}
@@ -67,6 +68,7 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 	if err := testenv.Build(ctx, b.program); err != nil {
 		return err
 	}
+
 	if err := b.startUpstream(ctx); err != nil {
 		return err
 	}
@@ -83,6 +85,7 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
 	b.busy = busy()
 	fmt.Printf("Background CPU usage: %.0f%%\n", b.busy*100)
 	for _, s := range b.subjects {

@@ -133,6 +133,7 @@ func (c *client) readHead() (length int, err error) {
 	}
 	// an invalid status yields 0, which exchange rejects
 	c.status, _ = strconv.Atoi(string(line[9:12]))
+
 	c.replayed, length = false, -1
 	for {
 		if line, err = c.reader.ReadSlice('\n'); err != nil {

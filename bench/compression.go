@@ -27,6 +27,7 @@ func (b *bench) measureCompression(ctx context.Context, s *subject) error {
 		c.clients = variant.response.clients()
 		b.compression = append(b.compression, c)
 	}
+
 	order, d := slices.Clone(b.compression), b.time/2
 	for range b.rounds {
 		slices.Reverse(order)

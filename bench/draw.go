@@ -32,6 +32,7 @@ func draw(subjects []*subject) []byte {
 	for _, b := range bars {
 		maxRate = max(maxRate, b.rate)
 	}
+
 	const line, left, width = 22, 310, 410
 	var out strings.Builder
 	fmt.Fprintf(&out, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 800 %d" font-family="sans-serif" font-size="13">

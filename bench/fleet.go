@@ -64,6 +64,7 @@ func (f *fleet) startSidecars(ctx context.Context, name string, n int, store str
 	if err != nil {
 		return nil, err
 	}
+
 	for i := range n {
 		s := &subject{name: fmt.Sprintf("%s-%d", name, i), admin: testenv.FreeAddr(), clients: newClients(guarded)}
 		dir, listen, err := f.allocate(s.name)
@@ -74,6 +75,7 @@ func (f *fleet) startSidecars(ctx context.Context, name string, n int, store str
 		if err := os.WriteFile(filepath.Join(dir, "sidecar.yaml"), []byte(text), 0o600); err != nil {
 			return nil, err
 		}
+
 		readyz := "http://" + s.admin + "/readyz"
 		s.proxy, err = start(ctx, dir, listen, nil, testenv.Responds(readyz, http.StatusOK), f.program, "serve", "-c", "sidecar.yaml")
 		if err := f.track(s.proxy, err); err != nil {

@@ -53,12 +53,14 @@ func (f *fleet) measureOutage(ctx context.Context, name string, o *outage) error
 		return err
 	}
 	defer kill(sidecars)
+
 	db := redis.NewClient(&redis.Options{Addr: server.Addr(), Protocol: 2, PoolSize: 1})
 	defer db.Close()
 	const fill = `for i = 1, 10000 do redis.call('SET', i, string.rep('x', 1024)) end return 1`
 	if err := errors.Join(db.Eval(ctx, fill, nil).Err(), db.Save(ctx).Err()); err != nil {
 		return err
 	}
+
 	server.Kill()
 	if o.loading {
 		restarted, err := start(ctx, server.Dir(), server.Addr(), nil, testenv.Listens(server.Addr()), server.Command()...)
@@ -71,6 +73,7 @@ func (f *fleet) measureOutage(ctx context.Context, name string, o *outage) error
 		stop := sendSteadily(ctx, sidecars[0])
 		defer stop()
 	}
+
 	if o.loading {
 		return o.watchLoading(ctx, db, f.outageWindow())
 	}

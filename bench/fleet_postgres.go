@@ -36,6 +36,7 @@ func (f *fleet) measurePostgres(ctx context.Context) error {
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
+
 	store := fmt.Sprintf(`type: postgres, postgres: {url: "postgres://sidecar@%s/postgres?sslmode=disable"}`, server.Addr())
 	sidecars, err := f.startSidecars(ctx, "postgres-fleet", f.onPostgres, store)
 	if err != nil {
@@ -46,6 +47,7 @@ func (f *fleet) measurePostgres(ctx context.Context) error {
 		return err
 	}
 	f.postgres.idle = counts[len(counts)-1]
+
 	kill(sidecars[f.loaded:])
 	return f.underLoad(ctx, sidecars[:f.loaded], func() error { return f.measureStall(ctx, admin) })
 }
@@ -80,6 +82,7 @@ func (f *fleet) underLoad(ctx context.Context, sidecars []*subject, run func() e
 	if err != nil {
 		return err
 	}
+
 	sending, stop := context.WithCancel(ctx)
 	done := make(chan error)
 	for _, s := range sidecars {
@@ -94,6 +97,7 @@ func (f *fleet) underLoad(ctx context.Context, sidecars []*subject, run func() e
 			})
 		}()
 	}
+
 	err = run()
 	stop()
 	for range sidecars {
@@ -102,6 +106,7 @@ func (f *fleet) underLoad(ctx context.Context, sidecars []*subject, run func() e
 	if err != nil {
 		return err
 	}
+
 	for _, s := range sidecars {
 		want += s.payments()
 	}

@@ -98,6 +98,7 @@ func (f *fleet) measureIndex(ctx context.Context) error {
 	if err := errors.Join(err, disableIndex(ctx, pair[1].server())); err != nil {
 		return err
 	}
+
 	var aof [2]float64
 	for turn := range 8 * f.rounds {
 		s := pair[turn%2]
@@ -109,6 +110,7 @@ func (f *fleet) measureIndex(ctx context.Context) error {
 		}
 		aof[turn%2] += u.aof
 	}
+
 	for i, u := range []*usage{&f.redis.indexedWrite, &f.redis.plainWrite} {
 		u.cpu, u.aof = median(pair[i].first.storeCPU), aof[i]/float64(pair[i].payments())
 	}
@@ -123,6 +125,7 @@ func (f *fleet) measureRedis(ctx context.Context) error {
 	if err := f.preload(ctx, server, sidecars[0]); err != nil {
 		return err
 	}
+
 	if err := f.measureIdle(ctx, server, sidecars); err != nil {
 		return err
 	}
@@ -132,6 +135,7 @@ func (f *fleet) measureRedis(ctx context.Context) error {
 	if err := f.measureCrash(ctx, sidecars[len(sidecars)-1], sidecars[0]); err != nil {
 		return err
 	}
+
 	kill(sidecars) // so that the server does nothing but list keys
 	if f.redis.indexedList, err = f.measureList(ctx, server, sidecars[0]); err != nil {
 		return err
@@ -196,6 +200,7 @@ func (f *fleet) measureAlerts(ctx context.Context, server *process, sidecars []*
 	if err != nil {
 		return err
 	}
+
 	query := func(expression string) (int, error) {
 		reply, err := get(ctx, "http://"+addr+"/api/v1/query?query="+url.QueryEscape(expression))
 		_, value, _ := strings.Cut(reply, `"value":[`)
@@ -204,6 +209,7 @@ func (f *fleet) measureAlerts(ctx context.Context, server *process, sidecars []*
 	waitForAll := func(condition string) error {
 		return waitFor(ctx, "instances with "+condition, len(sidecars), func() (int, error) { return query("count(" + condition + ")") })
 	}
+
 	if err := waitForAll("idemproxy_store_unavailable == 0"); err != nil {
 		return err
 	}
@@ -214,6 +220,7 @@ func (f *fleet) measureAlerts(ctx context.Context, server *process, sidecars []*
 	if err = waitForAll("idemproxy_store_unavailable offset 4s == 1"); err == nil {
 		f.redis.alerts, err = query(`count(ALERTS{severity="critical"})`)
 	}
+
 	if err := errors.Join(err, server.Cmd.Process.Signal(syscall.SIGCONT)); err != nil {
 		return err
 	}

@@ -83,6 +83,7 @@ func parse(args []string) (*bench, error) {
 	if err := flags.Parse(args); err != nil {
 		return nil, err
 	}
+
 	switch {
 	case flags.NArg() > 0:
 		return nil, fmt.Errorf("unexpected argument %q", flags.Arg(0))
@@ -100,6 +101,7 @@ func parse(args []string) (*bench, error) {
 	case b.write:
 		return nil, errors.New("-write publishes all subjects of the current source; remove -only and -baseline")
 	}
+
 	b.detail = b.detail || *only == ""
 	chosen, err := choose(subjects(b.records), *only)
 	b.subjects = withBaselines(chosen, b.baselines)

@@ -58,6 +58,7 @@ func copyDelayed(dst io.Writer, src io.Reader, delay time.Duration) error {
 		return err
 	}
 	defer timer.Close()
+
 	chunks := make(chan chunk, 1024)
 	go func() {
 		defer close(chunks)
@@ -71,6 +72,7 @@ func copyDelayed(dst io.Writer, src io.Reader, delay time.Duration) error {
 			}
 		}
 	}()
+
 	for c := range chunks {
 		if err == nil { // after an error, drain the channel so that the reader can finish
 			err = timer.sleepUntil(c.due)

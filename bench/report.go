@@ -105,6 +105,7 @@ func (b *bench) losses() string {
 			ours, unguarded = append(ours, entry{title, &s.first}), &s.first
 		}
 	}
+
 	var text strings.Builder
 	list := func(heading string, all []entry, base *samples, ratio func(f, base *samples) float64, worse func(float64) bool) {
 		var titles []string
@@ -117,6 +118,7 @@ func (b *bench) losses() string {
 			fmt.Fprintf(&text, "- **%s**: %s.\n", heading, strings.Join(titles, ", "))
 		}
 	}
+
 	less := func(r float64) bool { return r < 0.95 }
 	more := func(r float64) bool { return r > 1.05 }
 	bare := &b.subjects[0].first

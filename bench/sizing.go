@@ -87,6 +87,7 @@ func (b *bench) sizingTable() string {
 		}
 		t.add(formatCount(rate), title, formatCores(cores(rate, c.proxyCPU)), instances, storeCores, nodes(c, rate, time.Hour), nodes(c, rate, 24*time.Hour), basis)
 	}
+
 	add(100, "memory", b.find("memory"), b.find("full"), cost.localStorage)
 	add(100, "file", b.find("file"), b.find("file"), cost.localStorage)
 	for _, rate := range []float64{100, 10_000, million} {
@@ -97,6 +98,7 @@ func (b *bench) sizingTable() string {
 		}
 		add(rate, "PostgreSQL", b.find("postgres"), b.find("postgres"), cost.postgresNodes)
 	}
+
 	if len(t) == 0 {
 		return ""
 	}

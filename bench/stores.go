@@ -51,6 +51,7 @@ func redisCluster(ctx context.Context, b *bench, s *subject) error {
 			return fmt.Errorf("form the Redis Cluster: %w", err)
 		}
 	}
+
 	for _, node := range s.servers {
 		err := node.Await(func() error {
 			info, err := redisDo(ctx, node.addr, "CLUSTER INFO")

@@ -165,6 +165,7 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 	if err != nil {
 		return err
 	}
+
 	s.admin = testenv.FreeAddr()
 	// A short TTL keeps the store small. A TTL of a day would be unrealistic here, because no real
 	// upstream receives new keys at this rate for that long.
@@ -175,6 +176,7 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 	_, port, _ := strings.Cut(listen, ":")
 	fill := strings.NewReplacer("LISTEN", listen, "PORT", port, "ADMIN", s.admin, "UPSTREAM", b.upstream, "TTL", ttl,
 		"SERVER", server, "DIR", dir, "SELF", b.self, "IDEMPROXY", cmp.Or(s.program, b.program), "ACCESS", strconv.FormatBool(s.accessLog)).Replace
+
 	file := cmp.Or(s.file, "idemproxy.yaml")
 	config, err := proxies.ReadFile("proxies/" + file)
 	if err != nil {
@@ -189,6 +191,7 @@ func (b *bench) start(ctx context.Context, s *subject) error {
 	if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600); err != nil {
 		return fmt.Errorf("write the configuration: %w", err)
 	}
+
 	command := strings.Fields(fill(cmp.Or(s.command, "IDEMPROXY serve -c DIR/"+file)))
 	if command[0], err = testenv.FindProgram(command[0]); err != nil {
 		return err

@@ -93,6 +93,7 @@ func (c *cell) start(ctx context.Context) (err error) {
 	if c.dir, err = os.MkdirTemp("", "idemproxy-faults"); err != nil {
 		return err
 	}
+
 	addr, err := c.startServers()
 	if err != nil {
 		return err
@@ -109,6 +110,7 @@ func (c *cell) start(ctx context.Context) (err error) {
 		}
 		addr = c.clientLink.Addr()
 	}
+
 	c.client = &client{library: c.library, addr: addr, timeout: defaultTimeout, transport: &http.Transport{}, responses: &c.responses}
 	// This payment is not counted. It also gives a resend route its evidence that the service
 	// deduplicates.
@@ -134,6 +136,7 @@ func (c *cell) startServers() (addr string, err error) {
 			return "", err
 		}
 	}
+
 	if c.subject.proxy == nil {
 		return c.upstreamAddr, nil
 	}
@@ -204,6 +207,7 @@ func (c *cell) startProxy(p *proxy, addr, upstream string, socket *os.File) (*te
 	if err != nil {
 		return nil, err
 	}
+
 	bind := "127.0.0.1"
 	if socket != nil {
 		bind = "fd/3"
@@ -221,6 +225,7 @@ func (c *cell) startProxy(p *proxy, addr, upstream string, socket *os.File) (*te
 			return nil, fmt.Errorf("validate: %w\n%s", err, out)
 		}
 	}
+
 	cmd := testenv.ActivatedCommand(socket, program, append(slices.Clone(p.args), config)...)
 	cmd.Env = append(cmd.Env, "XDG_CONFIG_HOME="+c.dir, "XDG_DATA_HOME="+c.dir) // for Caddy's state
 	process, err := testenv.Spawn(cmd)

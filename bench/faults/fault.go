@@ -148,6 +148,7 @@ func (t *table) measure(ctx context.Context, index int, database *testenv.Postgr
 		}
 		defer database.Close()
 	}
+
 	r := &row{fault: f, database: database}
 	defer r.stop()
 	for i, s := range t.subjects {
@@ -157,10 +158,12 @@ func (t *table) measure(ctx context.Context, index int, database *testenv.Postgr
 			return nil, fmt.Errorf("start %v: %w", c, err)
 		}
 	}
+
 	outages, err := r.run(ctx, o.rounds, t.library.period)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", f.title, err)
 	}
+
 	results := make([]result, len(r.cells))
 	err = concurrently(r.cells, func(i int, c *cell) error {
 		c.retryLater(ctx, !o.short)

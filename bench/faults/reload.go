@@ -48,6 +48,7 @@ func reloadOnSIGHUP(server *http.Server) {
 			time.AfterFunc(workerExitTime, current.Swap(newWorker()).exit)
 		}
 	}()
+
 	var conns sync.Map // net.Conn to *workerConn
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		c := &workerConn{worker: current.Load()}
@@ -60,6 +61,7 @@ func reloadOnSIGHUP(server *http.Server) {
 			c.keepOpen = context.AfterFunc(c.alive, func() { conn.Close() })
 		}
 	}
+
 	next := server.Handler
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c := r.Context().Value(workerConnKey{}).(*workerConn); c.keepOpen != nil {

@@ -38,6 +38,7 @@ func report(tables []*table, o options) error {
 	}
 	text += "\nThe operations that failed behind idemproxy:\n\n" + failures(tables)
 	fmt.Print("\n" + text)
+
 	if err := errors.Join(errs...); err != nil || !o.write {
 		return err
 	}

@@ -42,6 +42,7 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 	if !c.fault.failsClosed && !c.fault.needsRemedy {
 		first = firstErrors(c.operations, outages)
 	}
+
 	var differed bool
 	for number, o := range c.operations {
 		differed = differed || len(c.responses.get(number)) > 1
@@ -69,6 +70,7 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 			r.violations = errors.Join(r.violations, fmt.Errorf("%v: payment %d %s%s", c, number, problem, o.history()))
 		}
 	}
+
 	if c.subject == direct && (c.fault.losesResponses || c.fault.mishap != none) && r.duplicated == 0 {
 		r.violations = errors.Join(r.violations, fmt.Errorf("%v: nothing was duplicated, so the fault was not injected", c))
 	}

@@ -122,6 +122,7 @@ func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 	if s.deduplicates {
 		operationID = r.Header.Get("Idempotency-Operation")
 	}
+
 	half := time.Duration(25+rand.New(rand.NewPCG(uint64(number), 0)).IntN(26)) * time.Millisecond
 	time.Sleep(half)
 	insert := "INSERT INTO " + s.table + " VALUES ($1, NULLIF($2, '')) ON CONFLICT DO NOTHING"
@@ -130,6 +131,7 @@ func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	time.Sleep(half)
+
 	if m := mishap(r.PostFormValue("mishap")); m != none {
 		_, again := s.repeated.LoadOrStore(number, true)
 		switch {
@@ -141,6 +143,7 @@ func (s *service) pay(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
 	if s.deduplicates {
 		w.Header().Set("Idempotency-Operation", operationID)
 	}

@@ -70,6 +70,7 @@ func serve(w http.ResponseWriter, r *http.Request) {
 	if stopping.Load() {
 		w.Header().Set("Connection", "close")
 	}
+
 	if r.Method != http.MethodPost {
 		fmt.Fprintln(w, "ok")
 		return
@@ -79,6 +80,7 @@ func serve(w http.ResponseWriter, r *http.Request) {
 		w.Write(request)
 		return
 	}
+
 	sleepFor("CHARGE_DELAY")
 	if err := charge(r.FormValue("id")); err != nil {
 		log.Print(err)

@@ -159,6 +159,7 @@ func (l *Load) pay(client *http.Client) payment {
 			r.Unknown++
 		}
 	})
+
 	switch {
 	case first.Code == "outcome_unknown", l.tb.Context().Err() != nil:
 	case first.Status != http.StatusCreated || l.options.Provider.Charges(key) == 0:

@@ -44,6 +44,7 @@ func RoundTrip(addr string, r Request) (*Response, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	// Write concurrently, because the server may respond before it has read the whole request.
 	sent := make(chan error, 1)
 	go func() {
@@ -53,6 +54,7 @@ func RoundTrip(addr string, r Request) (*Response, error) {
 		}
 		sent <- err
 	}()
+
 	res, err := c.Reader.ReadResponse(r)
 	if err != nil {
 		select {

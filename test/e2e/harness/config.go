@@ -40,6 +40,7 @@ func (s Config) YAML(addr, admin string) string {
 	if s.OutageTimeout != "" {
 		s.Server += ", outage_timeout: " + s.OutageTimeout
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "server: {listen: %q%s}\n", addr, more(s.Server))
 	fmt.Fprintf(&b, "admin: {listen: %q%s}\n", admin, more(s.Admin))

@@ -31,6 +31,7 @@ func StartInContainer(t *testing.T, memory int, s Config) *Container {
 		s.Env = append(s.Env, "GOMEMLIMIT="+strconv.Itoa(memory*3/4))
 		return &Container{Proxy: StartReleaseBuild(t, s)}
 	}
+
 	binary, err := ReleaseBinary()
 	if err != nil {
 		t.Fatal(err)
@@ -40,6 +41,7 @@ func StartInContainer(t *testing.T, memory int, s Config) *Container {
 	if _, err := os.ReadFile(binary); err != nil {
 		t.Fatal(err)
 	}
+
 	s.Binary = filepath.Join(t.TempDir(), "contained")
 	quoted := "'" + strings.ReplaceAll(binary, "'", `'\''`) + "'"
 	if err := os.WriteFile(s.Binary, fmt.Appendf(nil, "#!/bin/sh\necho $$ >%s/cgroup.procs && exec %s \"$@\"\n", group.dir, quoted), 0o700); err != nil {
@@ -104,6 +106,7 @@ func newCgroup(t *testing.T, memory int) (*cgroup, error) {
 			return nil, err
 		}
 	}
+
 	g.dir = filepath.Join(g.dir, "idemproxy-e2e-"+NewKey())
 	if err := os.Mkdir(g.dir, 0o755); err != nil {
 		return nil, err
@@ -112,6 +115,7 @@ func newCgroup(t *testing.T, memory int) (*cgroup, error) {
 	if err := g.write(g.limit, strconv.Itoa(memory)); err != nil {
 		return nil, err
 	}
+
 	// Version 2 includes TCP buffers in the usage. Version 1 counts them separately, once they have
 	// a limit.
 	separateBuffers := g.write("memory.kmem.tcp.limit_in_bytes", "1T") == nil

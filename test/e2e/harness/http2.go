@@ -86,6 +86,7 @@ func (u *FrameUpstream) serve(conn net.Conn) {
 	if c.WriteSettings() != nil {
 		return
 	}
+
 	streams := map[uint32]*Execution{}
 	nth := 0
 	for {
@@ -117,6 +118,7 @@ func (u *FrameUpstream) serve(conn net.Conn) {
 				ended = f.StreamEnded()
 			}
 		}
+
 		if x := streams[id]; ended && x != nil {
 			delete(streams, id)
 			done := u.add(*x)

@@ -30,6 +30,7 @@ func ServeConns(t *testing.T, l net.Listener, each func(net.Conn)) {
 			c.Close()
 		}
 	})
+
 	go func() {
 		for {
 			c, err := l.Accept()

@@ -114,6 +114,7 @@ func (u *RawUpstream) serve(c net.Conn) {
 			_, _ = io.WriteString(c, "HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
 			return
 		}
+
 		head, _, _ := strings.Cut(seen.String(), "\r\n\r\n")
 		seen.Reset()
 		key := req.Header.Get("Idempotency-Key") + req.Header.Get("X-Idempotency-Key")

@@ -102,6 +102,7 @@ func (r *run) check(c *clients, events []event, index *indexCheck) (*result, err
 	if err != nil {
 		return nil, err
 	}
+
 	v := r.newResult(events)
 	v.index = index
 	received := map[int][]execution{}
@@ -111,6 +112,7 @@ func (r *run) check(c *clients, events []event, index *indexCheck) (*result, err
 		}
 		received[e.key] = append(received[e.key], e)
 	}
+
 	evidence := newEvidenceLog(c, events, r.forgets)
 	for key, attempts := range c.attempts {
 		op := c.operation(key)
@@ -127,6 +129,7 @@ func (r *run) check(c *clients, events []event, index *indexCheck) (*result, err
 			return nil, err
 		}
 	}
+
 	if v.saved > 0 || v.indexFailed() {
 		err = r.saveLogs()
 	}

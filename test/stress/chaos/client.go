@@ -142,6 +142,7 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 		}
 		return result
 	}
+
 	for try, tries, persist := 0, 1+rng.IntN(4), false; try < tries || persist; try++ {
 		a := send(first)
 		for a.redirected() && a.hop < op.redirects {
@@ -150,6 +151,7 @@ func (c *clients) retry(ctx context.Context, key int, rng *rand.Rand) {
 			}
 			a = send(attempt{key: key, hop: a.hop + 1})
 		}
+
 		persist = op.persists(a, try) && ctx.Err() == nil
 		if first.otherBody || !persist && a.final() && rng.IntN(5) > 0 {
 			return
@@ -223,6 +225,7 @@ func (c *clients) exchange(req *http.Request, a *attempt) {
 	if err != nil {
 		return
 	}
+
 	a.status, a.replay = res.StatusCode, res.Header.Get("X-Idempotent-Replay") == "true"
 	if res.Header.Get("Content-Type") == "application/problem+json" {
 		var problem struct{ Code string }

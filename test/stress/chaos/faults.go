@@ -70,6 +70,7 @@ func (r *run) storeFaults() []fault {
 	if r.multiServer() {
 		n.effect, n.shim = cutsOffAll, func(_ *instance, rng *rand.Rand) *shim { return anyServer(rng).shim }
 	}
+
 	faults := append(n.faults(),
 		n.fault("requests delivered 25 s late", 500*time.Millisecond, func(*rand.Rand) impairment { return impairment{late: 25 * time.Second} }),
 		fault{"store killed", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
@@ -98,6 +99,7 @@ func (r *run) storeFaults() []fault {
 			return s.Await(func() error { return s.expect("FLUSHALL", "OK") })
 		}})
 	}
+
 	faults = slices.DeleteFunc(append(faults, r.failoverFaults()...), func(f fault) bool { return !strings.Contains(f.name, r.storeFault) })
 	for i, f := range faults {
 		faults[i].do = func(ctx context.Context, p *instance, rng *rand.Rand) error {

@@ -49,6 +49,7 @@ func command(ctx context.Context, args []string) error {
 	if len(args) == 5 && args[0] == "upstream" { // internal subcommand for the upstream process
 		return serveUpstream(ctx, args[1], args[2], args[3], args[4])
 	}
+
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	names := flags.String("store", defaultStores, "comma-separated stores to test, or safe, or all; five run concurrently (see test/stress/chaos/README.md)")
@@ -68,6 +69,7 @@ func command(ctx context.Context, args []string) error {
 	if *soak {
 		_ = flags.Parse(append(strings.Fields(soakFlags), args...)) // args have been parsed once
 	}
+
 	if flags.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
@@ -81,6 +83,7 @@ func command(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	dir, err := os.MkdirTemp("", "idemproxy-chaos-")
 	if err != nil {
 		return err
@@ -90,6 +93,7 @@ func command(ctx context.Context, args []string) error {
 	if *selftest {
 		return o.selftest(ctx, dir, *filter)
 	}
+
 	if o.version, err = testenv.SourceVersion(); err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ func (v *result) write() error {
 	for _, n := range v.found[:mishandled] {
 		found = append(found, n)
 	}
+
 	type row struct {
 		page, table string
 		cells       []any
@@ -33,6 +34,7 @@ func (v *result) write() error {
 	if r := v.resending; v.only == resend {
 		rows = append(rows, row{"test/stress/chaos/README.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown + r.abandoned}})
 	}
+
 	for _, t := range rows {
 		if err := setRow(t.page, t.table, v.name, append(t.cells, v.version)); err != nil {
 			return err

@@ -80,6 +80,7 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 			return nil, fmt.Errorf("wait for the index of unfinished keys: %w", err)
 		}
 	}
+
 	r.work(ctx, c, n)
 	for ctx.Err() == nil && slices.ContainsFunc(r.shims, func(s *shim) bool { return s.holding.Load() > 0 }) {
 		wait(ctx, 100*time.Millisecond)
@@ -87,6 +88,7 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
+
 	if err := r.awaitInstances(); err != nil {
 		return nil, fmt.Errorf("after repairing all faults: %w", err)
 	}
@@ -95,6 +97,7 @@ func (r *run) perform(ctx context.Context) (*result, error) {
 	if err != nil {
 		return nil, fmt.Errorf("check the index of unfinished keys: %w", err)
 	}
+
 	c.convergeAll(ctx, n.events)
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
@@ -114,6 +117,7 @@ func (r *run) start() (err error) {
 	if err := os.Chmod(r.dir, 0o711); err != nil {
 		return err
 	}
+
 	if r.only == resend {
 		if err := r.startDatabase(); err != nil {
 			return err
@@ -125,6 +129,7 @@ func (r *run) start() (err error) {
 	if r.gateway, err = startGateway(r.upstream.addr); err != nil {
 		return err
 	}
+
 	instances := 3
 	if r.servers == nil { // an embedded store can't be shared
 		instances = 1

@@ -162,6 +162,7 @@ func (s *service) commit(r *http.Request, body []byte, e execution) payment {
 	if id == "" {
 		return payment{status: http.StatusBadRequest}
 	}
+
 	p := payment{http.StatusCreated, fmt.Sprintf("%d.%x", e.attempt, rand.Uint64())}
 	if rand.IntN(5) == 0 {
 		p.status = http.StatusPaymentRequired
@@ -173,6 +174,7 @@ func (s *service) commit(r *http.Request, body []byte, e execution) payment {
 	case stageStallInside:
 		stall = e.delay
 	}
+
 	var same bool
 	sum := sha256.Sum256(append([]byte(r.URL.RequestURI()+"\n"), body...))
 	ctx := context.WithoutCancel(r.Context()) // commit even if the proxy has given up

@@ -124,6 +124,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
 		return // an incomplete request is not executed
 	}
+
 	attempt := r.Header.Get("X-Attempt")
 	stage := stageOf(u.seed, attempt)
 	// Only an eighth of the keys may be reconciled, so lose more of their responses for the proxy's
@@ -131,6 +132,7 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if strings.HasSuffix(r.URL.Path, "/reconcile") && draw(u.seed, attempt) >= 900 {
 		stage = stageAfter
 	}
+
 	// Every execution has a unique body, even if two processes execute the same attempt.
 	id := fmt.Sprintf("%s.%d.%d", attempt, os.Getpid(), u.executed.Add(1))
 	padding := []byte(strings.Repeat(id, len(id)*int(u.executed.Load()%40)))
@@ -139,10 +141,12 @@ func (u *upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	body := id + "\n" + string(padding) + "\n"
 	_, status, location := nextHop(r.URL)
+
 	e := newExecution(r, stage)
 	e.delay, e.digest = u.delay(r, stage), digest(status, id, []byte(body))
 	e.appendTo(u.log)
 	u.items.add(e)
+
 	switch stage {
 	case stageBefore, stageAfter:
 		panic(http.ErrAbortHandler)

@@ -236,6 +236,7 @@ func testConcurrentChanges(s *tester) {
 			ids[i], versions[i] = newID(), c.Version()
 			s.mustSwap(ids[i], free, c)
 		}
+
 		s.concurrently(entries*rivals, func(n int, store driver.Store) {
 			i, next := n/rivals, newRecord(strconv.Itoa(n))
 			next.Token = driver.NewToken()
@@ -248,6 +249,7 @@ func testConcurrentChanges(s *tester) {
 				s.Errorf("entry %d: got %+v, %v, %v; want one success and otherwise conflicts with it", i, found, swapped, err)
 			}
 		})
+
 		for i, id := range ids {
 			winner := winners[i].Load()
 			if winner == nil {

@@ -42,6 +42,7 @@ func testList(s *tester) {
 		large[i] = byte(rand.Uint32()) // incompressible
 	}
 	s.mustSwap(recorded, c.Version(), driver.Entry{State: driver.Recorded, Data: large})
+
 	for state, want := range map[driver.State][]driver.ID{
 		driver.Free: {claimed, unknown, recorded, expired}, driver.Claimed: {claimed}, driver.Unknown: {unknown, expired}, driver.Recorded: {recorded},
 	} {
@@ -60,6 +61,7 @@ func testList(s *tester) {
 			}
 		}
 	}
+
 	if _, _, err := s.Store.List(s.Context(), driver.Free, "\x00 no cursor", 10); !errors.Is(err, driver.ErrInvalidCursor) {
 		s.Errorf("List with an invalid cursor: got %v, want ErrInvalidCursor", err)
 	}
@@ -80,6 +82,7 @@ func testListPagination(s *tester) {
 			temporary = append(temporary, id)
 		}
 	}
+
 	cursor, pages := "", 0
 	for {
 		page, next, err := s.Store.List(s.Context(), driver.Claimed, cursor, 10)
@@ -101,6 +104,7 @@ func testListPagination(s *tester) {
 			break
 		}
 	}
+
 	if len(permanent) > 0 || pages < 5 {
 		s.Errorf("got %d missing entries and %d pages, want none missing and at least 5 pages", len(permanent), pages)
 	}
