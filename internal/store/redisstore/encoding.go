@@ -41,6 +41,7 @@ func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("invalid entry: the state is missing or the token has the wrong length")
 	}
+
 	claims := version.State == driver.Claimed
 	keepsLease := claims && next.Lease == 0
 	partial := next.TTL == 0 || next.Data == nil || keepsLease
