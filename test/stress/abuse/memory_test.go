@@ -278,7 +278,8 @@ func uploadSlowly(t *testing.T, p *harness.Proxy) net.Conn {
 }
 
 // TestSlowUploadsCauseNoDuplicate leaves no memory for the receipts of running orders, so that
-// error_if can't read them. On this route, an unknown outcome would free the key.
+// error_if can't read them. On this route, an unknown outcome would free the key. The receipts wait
+// for memory for half of response_timeout, which the uploads outlast.
 func TestSlowUploadsCauseNoDuplicate(t *testing.T) {
 	const orders, uploads = 10, 31 // a response of unknown length waits for a whole MiB of the 32
 	var executions atomic.Int64
@@ -286,7 +287,7 @@ func TestSlowUploadsCauseNoDuplicate(t *testing.T) {
 	scenario{
 		Description: "31 slow uploads of 1 MiB leave no memory for the responses that `error_if` reads",
 		Config: harness.Config{
-			Routes: "  - {name: order, path: /order, on_unknown_outcome: at-least-once, error_if: [{json: /error}], response_timeout: 20s}",
+			Routes: "  - {name: order, path: /order, on_unknown_outcome: at-least-once, error_if: [{json: /error}], response_timeout: 12s}",
 		},
 		Upstream: func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/order" {
