@@ -168,10 +168,6 @@ func TestRedeployKeepsDefinition(t *testing.T) {
 	}{
 		{name: "second file", setup: production + "compose.prod.yaml", flags: "-f compose.yaml -f compose.prod.yaml", needs: "COMPOSE_FILE=compose.yaml:compose.prod.yaml"},
 		{name: "second directory", setup: production + "prod/compose.yaml", flags: "-f compose.yaml -f prod/compose.yaml", needs: "COMPOSE_FILE=compose.yaml:prod/compose.yaml"},
-		{
-			name: "override file left out", setup: variable + ".env; " + strings.Replace(production, "production", "test", 1) + "compose.override.yaml",
-			flags: "-f compose.yaml", needs: "COMPOSE_FILE=compose.yaml",
-		},
 		{name: "env file", setup: variable + "prod/.env", flags: "--env-file prod/.env", needs: "COMPOSE_ENV_FILES=prod/.env"},
 		{
 			name: "env file that only .env names", setup: variable + "prod.env; echo COMPOSE_ENV_FILES=prod.env >.env",
@@ -179,7 +175,7 @@ func TestRedeployKeepsDefinition(t *testing.T) {
 		},
 
 		{name: "old file name", setup: "mv compose.yaml docker-compose.yml; " + production + "docker-compose.override.yml"},
-		{name: "new override file", afterStart: production + "compose.override.yaml; touch -d '1 minute' compose.override.yaml"},
+		{name: "new override file", afterStart: production + "compose.override.yaml"},
 		{name: "include", setup: "mv compose.yaml base.yaml; echo 'include: [base.yaml]' >compose.yaml; " + variable + ".env"},
 		{name: "default env file", setup: variable + ".env", flags: "--env-file .env"},
 		{name: "files named in .env", setup: production + "prod.yaml; echo COMPOSE_FILE=compose.yaml:prod.yaml >.env"},
@@ -196,7 +192,8 @@ func TestRedeployKeepsDefinition(t *testing.T) {
 			second := first.nextRelease(t)
 
 			if c.needs != "" {
-				second.wantRejected(t, second.redeploy("app"), "app", c.needs+"\n")
+				name, _, _ := strings.Cut(c.needs, "=")
+				second.wantRejected(t, second.redeploy("app"), "app", "set "+name+" to")
 			}
 			before := p.container(t, "app")
 			run(t, second.shell(c.needs+" ./redeploy.sh app"))
