@@ -320,8 +320,8 @@ func TestTraefikLabelsAsMapFailLoudly(t *testing.T) {
 	}
 }
 
-// The payments' router has an allowlist, and a public one leads to another port. They share a second
-// middleware, which must outlast the application's container.
+// The payments' router has an allowlist, and a public one leads to another port. They share a
+// second middleware, which must outlast the application's container.
 func TestTraefikRouterForAnotherPort(t *testing.T) {
 	parallel(t)
 	oneTraefik.Lock()

@@ -214,8 +214,8 @@ func (p *project) nextRelease(t *testing.T) *project {
 	return &next
 }
 
-// A payment calls the second service only after two seconds, so a pause always finds some whose call
-// is still to come. The paused proxy of that service then keeps them from finishing.
+// A payment calls the second service only after two seconds, so a pause always finds some whose
+// call is still to come. The paused proxy of that service then keeps them from finishing.
 func TestRedeployServiceThatCallsAnother(t *testing.T) {
 	parallel(t)
 	s := shapes["published port"]
