@@ -159,7 +159,7 @@ for platform in amd64 arm64; do
 	cmp image-$platform "idemproxy_${version}_linux_$platform/idemproxy"
 	docker image rm --force "$repository:$version" >/dev/null
 done
-manifests=("idemproxy_${version}_linux_$arch"/deploy/{kubernetes/example/{sidecar-patch,shop},docker/{,legacy/}compose}.yaml)
+manifests=("idemproxy_${version}_linux_$arch"/deploy/{kubernetes/example/{sidecar-patch,shop},docker/{compose.single,legacy/compose}}.yaml)
 for manifest in "${manifests[@]}"; do expect "image: $repository:$version" cat "$manifest"; done
 expect "idemproxy $version (" docker run --rm "$repository:$version" version
 expect "$repository" cosign verify "${verify[@]}" "$repository/charts/idemproxy:$version"
