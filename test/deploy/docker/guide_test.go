@@ -320,8 +320,9 @@ func TestTraefikLabelsAsMapFailLoudly(t *testing.T) {
 	}
 }
 
-// The payments' router has an allowlist, and a public one leads to another port. They share a
-// second middleware, which must outlast the application's container.
+// The application has two Traefik routers: one for payments, with an IP allowlist, and a public one
+// for another port. Both use the middleware "tag". The proxy's container must define it too,
+// because the application's labels disappear while its container is replaced.
 func TestTraefikRouterForAnotherPort(t *testing.T) {
 	parallel(t)
 	oneTraefik.Lock()

@@ -214,8 +214,9 @@ func (p *project) nextRelease(t *testing.T) *project {
 	return &next
 }
 
-// A payment calls the second service only after two seconds, so a pause always finds some whose
-// call is still to come. The paused proxy of that service then keeps them from finishing.
+// The service "app" calls "billing" through billing's proxy. If both proxies are paused, a running
+// payment blocks on that call and can't finish. Each payment waits two seconds before the call, so
+// that the pause always catches some payments in this state.
 func TestRedeployServiceThatCallsAnother(t *testing.T) {
 	parallel(t)
 	s := shapes["published port"]
