@@ -48,7 +48,8 @@ func TestAPI(t *testing.T) {
 	}
 	if lost := listed.without(current); lost != "" {
 		t.Errorf("The program has lost or changed these features:\n\n%s\n\nRestore them, because users rely on them in every 1.x. "+
-			"Only for a provisional feature or a security fix, append \"except FEATURE # REASON\" to %s, and update CHANGELOG.md.", lost, apiFile)
+			"Only for a provisional feature, a security fix, or an unsafe default, append \"except FEATURE # REASON\" to %s, "+
+			"and update CHANGELOG.md. For a stable feature, REASON begins with \"security:\" or \"unsafe default:\".", lost, apiFile)
 	}
 	if added := current.without(listed); added != "" {
 		t.Errorf("These features are new:\n\n%s\n\nAppend them to %s, which promises them for every 1.x. "+
@@ -77,9 +78,10 @@ func listedFeatures(t *testing.T) features {
 				t.Errorf("%s was edited above %q; undo that with git, and only append lines", apiFile, feature)
 			}
 		case "except":
-			breaksPromise := stable[rest] && !strings.HasPrefix(reason, "security:")
+			permitted := strings.HasPrefix(reason, "security:") || strings.HasPrefix(reason, "unsafe default:")
+			breaksPromise := stable[rest] && !permitted
 			if !listed[rest] || reason == "" || breaksPromise {
-				t.Errorf("%s: %q must name a listed feature and a reason, which for a stable feature begins with \"security:\"", apiFile, feature)
+				t.Errorf("%s: %q must name a listed feature and a reason, which for a stable feature begins with \"security:\" or \"unsafe default:\"", apiFile, feature)
 			}
 			delete(listed, rest)
 		case "provisional":
