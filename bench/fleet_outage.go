@@ -48,7 +48,7 @@ func (f *fleet) measureOutage(ctx context.Context, name string, o *outage) error
 		return err
 	}
 	defer server.Close()
-	sidecars, err := f.startSidecars(ctx, name, 1, fmt.Sprintf("type: redis, redis: {url: %q}", server.URL()))
+	sidecars, err := f.startSidecars(ctx, name, 1, fmt.Sprintf("type: redis, key_prefix: 'idem:', redis: {url: %q}", server.URL()))
 	if err != nil {
 		return err
 	}

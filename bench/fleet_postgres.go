@@ -37,7 +37,7 @@ func (f *fleet) measurePostgres(ctx context.Context) error {
 		return err
 	}
 
-	store := fmt.Sprintf(`type: postgres, postgres: {url: "postgres://sidecar@%s/postgres?sslmode=disable"}`, server.Addr())
+	store := fmt.Sprintf(`type: postgres, key_prefix: "idem:", postgres: {url: "postgres://sidecar@%s/postgres?sslmode=disable"}`, server.Addr())
 	sidecars, err := f.startSidecars(ctx, "postgres-fleet", f.onPostgres, store)
 	if err != nil {
 		return err

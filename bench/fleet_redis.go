@@ -64,7 +64,7 @@ func (f *fleet) startOnRedis(ctx context.Context, name string, n int) (*process,
 		return nil, nil, err
 	}
 	server := store.server()
-	sidecars, err := f.startSidecars(ctx, name, n, fmt.Sprintf(`type: redis, redis: {url: "redis://%s"}`, server.addr))
+	sidecars, err := f.startSidecars(ctx, name, n, fmt.Sprintf(`type: redis, key_prefix: "idem:", redis: {url: "redis://%s"}`, server.addr))
 	if err != nil {
 		return nil, nil, err
 	}

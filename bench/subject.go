@@ -64,8 +64,8 @@ var proxies embed.FS
 
 // subjects returns all subjects. The "full" subject is preloaded with the given number of records.
 func subjects(records int) []*subject {
-	const onRedis = `type: redis, redis: {url: "redis://SERVER"}`
-	onPostgres := fmt.Sprintf("type: postgres, postgres: {url: %q}", postgresURL("SERVER"))
+	const onRedis = `type: redis, key_prefix: "idem:", redis: {url: "redis://SERVER"}`
+	onPostgres := fmt.Sprintf("type: postgres, key_prefix: 'idem:', postgres: {url: %q}", postgresURL("SERVER"))
 	return []*subject{
 		{name: "bare", title: "Go's `httputil.ReverseProxy`", command: "SELF bare LISTEN UPSTREAM", latency: true},
 		{name: "nginx", title: "nginx", command: "nginx -e stderr -p DIR -c DIR/nginx.conf", file: "nginx.conf"},

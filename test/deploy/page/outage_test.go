@@ -15,7 +15,7 @@ import (
 func TestStoreOutage(t *testing.T) {
 	t.Parallel()
 	u, redis := newUpstream(t), testenv.StartRedis(t, "--appendonly", "yes", "--appendfsync", "always")
-	p := start(t, setup{upstream: u.URL, routes: routes, needsStore: true, store: `{type: redis, redis: {url: "` + redis.URL() + `/0"}}`})
+	p := start(t, setup{upstream: u.URL, routes: routes, needsStore: true, store: `{type: redis, key_prefix: "idem:", redis: {url: "` + redis.URL() + `/0"}}`})
 	const unavailable = `|network: Failed to load resource: the server responded with a status of 503 \(Service Unavailable\)`
 	b := open(t, p.control, "/", unauthorized+unavailable)
 	b.signIn()
@@ -74,7 +74,7 @@ func TestReplayedErrorAndMissingReference(t *testing.T) {
 func TestDataLoss(t *testing.T) {
 	t.Parallel()
 	u, redis := newUpstream(t), testenv.StartRedis(t)
-	p := start(t, setup{upstream: u.URL, routes: routes, store: `{type: redis, redis: {url: "` + redis.URL() + `/0"}}`})
+	p := start(t, setup{upstream: u.URL, routes: routes, store: `{type: redis, key_prefix: "idem:", redis: {url: "` + redis.URL() + `/0"}}`})
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
 	b.waitText("#summary-unknown", "nothing to resolve")

@@ -16,7 +16,7 @@ import (
 func TestHealthConditions(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
-	down := `{type: redis, timeout: 200ms, redis: {url: "redis://` + testenv.FreeAddr() + `/0"}}`
+	down := `{type: redis, key_prefix: "idem:", timeout: 200ms, redis: {url: "redis://` + testenv.FreeAddr() + `/0"}}`
 	p := start(t, setup{upstream: u.URL, routes: "[]", store: down})
 	b := open(t, p.control, "/", unauthorized+`|network: Failed to load resource: (the server responded with a status of 503 \(Service Unavailable\)|net::ERR_CONNECTION_REFUSED)`)
 	b.until("!document.querySelector('#signin').hidden")

@@ -26,7 +26,10 @@ type Config struct {
 	Binary        string   // defaults to Suite.Binary
 }
 
-// YAML returns the configuration file for a proxy with the given listen addresses.
+var sharedType = regexp.MustCompile(`type: (redis|postgres)`)
+
+// YAML returns the configuration file for a proxy with the given listen addresses. It supplies the
+// store settings that the proxy requires, if s.Store lacks them.
 func (s Config) YAML(addr, admin string) string {
 	more := func(section string) string {
 		if section == "" {
@@ -39,6 +42,13 @@ func (s Config) YAML(addr, admin string) string {
 	}
 	if s.OutageTimeout != "" {
 		s.Server += ", outage_timeout: " + s.OutageTimeout
+	}
+
+	if s.Store.YAML == "" {
+		s.Store = MemoryStore()
+	}
+	if sharedType.MatchString(s.Store.YAML) && !strings.Contains(s.Store.YAML, "key_prefix") {
+		s.Store.YAML += `, key_prefix: "idem:"`
 	}
 
 	var b strings.Builder

@@ -177,7 +177,7 @@ func TestPrintDoesNotDeclareSharing(t *testing.T) {
 	t.Parallel()
 	file := t.TempDir() + "/idemproxy.yaml"
 	for setting, want := range map[string]int{"": 0, shared: 1, separated: 1} {
-		harness.WriteFile(t, file, "upstream: {url: http://app}\nroutes: [{name: a, path: /a"+setting+"}]")
+		harness.WriteFile(t, file, "upstream: {url: http://app}\nstore: {type: memory}\nroutes: [{name: a, path: /a"+setting+"}]")
 		printed := wantOutput(t, []string{"validate", "--print", file}, 0, strings.TrimPrefix(setting, ", "))
 		if got := strings.Count(printed, "scope_by_route:"); got != want {
 			t.Errorf("with %q, scope_by_route is printed %d times, want %d", setting, got, want)
@@ -309,7 +309,7 @@ func TestSameKeySourceIsAmbiguous(t *testing.T) {
 
 	validate := func(routes string, wantExit int, words ...string) {
 		file := harness.NewProxy(t).ConfigFile
-		harness.WriteFile(t, file, "routes:\n"+routes)
+		harness.WriteFile(t, file, "store: {type: memory}\nroutes:\n"+routes)
 		wantOutput(t, []string{"validate", file}, wantExit, words...)
 	}
 	validate(c.routes("", ""), 2, "same key_from source")

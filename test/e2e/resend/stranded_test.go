@@ -89,7 +89,7 @@ func TestSubtreeIsAWarning(t *testing.T) {
 	t.Parallel()
 	for path, want := range map[string]bool{"/payments/": true, "/payments/{rest...}": true, "/payments/{$}": false, "/payments/{id}/refund": false} {
 		file := t.TempDir() + "/idemproxy.yaml"
-		harness.WriteFile(t, file, `routes: [{name: payments, path: "`+path+`", on_unknown_outcome: resend}]`)
+		harness.WriteFile(t, file, "store: {type: memory}\n"+`routes: [{name: payments, path: "`+path+`", on_unknown_outcome: resend}]`)
 		_, stdout, stderr := harness.Run(t, "validate", "-c", file)
 		if got := strings.Contains(stdout+stderr, "write /payments/{$}"); got != want {
 			t.Errorf("%s: got warning %v, want %v:\n%s%s", path, got, want, stdout, stderr)

@@ -94,7 +94,7 @@ func serverCommand(args []string) *exec.Cmd {
 func startProxy(t *testing.T, program, upstream string, env ...string) (addr string) {
 	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
 	cmd := testenv.Command(program, "serve", "--upstream", "http://"+upstream)
-	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin)
+	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, "IDEMPROXY_STORE_TYPE=memory")
 	cmd.Env = append(cmd.Env, env...)
 	testenv.StartProcess(t, cmd, testenv.Responds("http://"+admin+"/readyz", http.StatusOK))
 	return addr

@@ -85,7 +85,7 @@ func startProxyAndGateway(t *testing.T, u *upstream, host net.IP) []string {
 	free := func() string { return net.JoinHostPort(host.String(), strconv.Itoa(testenv.FreePort())) }
 	proxy, gateway := free(), free()
 	cmd := testenv.Command(testenv.RequireBinary(t), "serve", "--upstream", "http://"+u.addr)
-	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+proxy, "IDEMPROXY_ADMIN_LISTEN=")
+	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+proxy, "IDEMPROXY_ADMIN_LISTEN=", "IDEMPROXY_STORE_TYPE=memory")
 	testenv.StartProcess(t, cmd, testenv.Listens(proxy))
 	site := "server { listen " + gateway + ";\n" + strings.ReplaceAll(guideBlock(t, "nginx"), "127.0.0.1:8080", proxy) + "}"
 	if err := os.WriteFile(u.dir+"/shop.conf", []byte(site), 0o644); err != nil {

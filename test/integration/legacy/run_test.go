@@ -132,7 +132,8 @@ func (u *upstream) startProxy(t *testing.T, keepAlive bool) (addr string) {
 	t.Helper()
 	addr, admin := testenv.FreeAddr(), testenv.FreeAddr()
 	cmd := testenv.Command(testenv.RequireBinary(t), "serve", "--upstream", "http://"+u.addr)
-	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, fmt.Sprint("IDEMPROXY_UPSTREAM_KEEP_ALIVE=", keepAlive))
+	cmd.Env = append(cmd.Env, "IDEMPROXY_SERVER_LISTEN="+addr, "IDEMPROXY_ADMIN_LISTEN="+admin, "IDEMPROXY_STORE_TYPE=memory",
+		fmt.Sprint("IDEMPROXY_UPSTREAM_KEEP_ALIVE=", keepAlive))
 	p := testenv.StartProcess(t, cmd, testenv.Responds("http://"+admin+"/readyz", http.StatusOK))
 	t.Cleanup(func() {
 		if p.Stop(syscall.SIGTERM, stopGrace); !cmd.ProcessState.Success() {

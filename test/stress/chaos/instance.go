@@ -27,7 +27,7 @@ const (
 const configuration = `server: {listen: "LISTEN", shutdown_grace: 10s, outage_timeout: OUTAGE_TIMEOUT}
 admin: {listen: "ADMIN", ready_requires_store: true}
 upstream: {url: "PROTOCOL://UPSTREAM", response_timeout: RESPONSE_TIMEOUT}
-store: {timeout: STORE_TIMEOUT, SECTION}
+store: {timeout: STORE_TIMEOUT, key_prefix: "` + keyPrefix + `", SECTION}
 log: {access: false}
 defaults: {identity_header: X-Account, ttl: 24h, lease: LEASE, on_unknown_outcome: POLICY}
 routes:ROUTES`
