@@ -32,8 +32,8 @@ func check(t *testing.T, s driver.Store, all []policy.Rule) []Mismatch {
 }
 
 // Each step is a configuration that starts. A suffix says that its start is "blocked", that it
-// serves "unchecked" because the store was down, or that its entry is "unmarked", as in a store
-// that predates the field Intact.
+// serves "unchecked" because the store was down, or that its entry is "unmarked", as after an
+// instance has served in spite of a mismatch.
 func TestStarts(t *testing.T) {
 	for name, steps := range map[string][]string{
 		"identity added":            {"a", "a identity!blocked", "a identity!blocked", "a", "a identity v2"},

@@ -55,6 +55,29 @@ func TestKeysAreUnchanged(t *testing.T) {
 	})
 }
 
+// TestKeysFromBodiesAreUnchanged is like TestKeysAreUnchanged, for forms and XML.
+func TestKeysFromBodiesAreUnchanged(t *testing.T) {
+	const routes = `
+  - {name: form, path: /form, scope_by_route: true, ` + deriveFrom + `[{form: order}]}
+  - {name: xml, path: /xml, scope_by_route: true, ` + deriveFrom + `[{xml: /pay/order}], fingerprint: {body: xml, ignore: [//sent]}}
+  - {name: identity, path: /identity, scope_by_route: true, identity: {from: [{xml: /pay/@user}]}}`
+	const xml = `<pay xmlns="urn:shop" user="ann"><order>1</order><sent>now</sent></pay>`
+	xmlHeader := []string{"Content-Type: text/xml"}
+	forEachPair(t, harness.Config{Routes: routes}, func(t *testing.T, p pair) {
+		requests := []harness.Request{
+			harness.FormRequest("/form", "order=1&amount=5"),
+			harness.MultipartRequest(t, "/form", "order=2", "receipt@a.txt=paid"),
+			{Target: "/xml", Header: xmlHeader, Body: xml},
+			{Target: "/identity", Key: harness.NewKey(), Header: xmlHeader, Body: xml},
+		}
+		for _, req := range requests {
+			first := p.writer.Send(t, req).WantFresh(t, 201)
+			p.reader.Send(t, req).WantReplayOf(t, first)
+		}
+		p.up.WantExecutions(t, len(requests))
+	})
+}
+
 // Both versions skip a placeholder and use the next source.
 func TestPlaceholderKeysAreUnchanged(t *testing.T) {
 	const routes = `  - {name: events, path: /events, ` + deriveFrom + `[{json: /id}, {header: X-Account}]}`

@@ -1,8 +1,8 @@
-// Package compat tests that this version and 0.9.0 can share a store, and that each reads all of
-// the other's keys.
+// Package compat tests that this version and the previous release can share a store, and that each
+// reads all of the other's keys.
 //
-// Run the tests with `make test SUITE=compat`, which builds 0.9.0 from the git history and passes
-// its path in TEST_OLD_PROGRAM.
+// Run the tests with `make test SUITE=compat`, which builds that release from the git history and
+// passes its path in TEST_OLD_PROGRAM.
 package compat
 
 import (

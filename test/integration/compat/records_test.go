@@ -47,23 +47,16 @@ func testRecords(t *testing.T, p pair) {
 	}
 }
 
-// The previous version doesn't know error_if, but replays the records of its matches and of a 4xx
-// with a reference.
 func TestRecordedErrorsAreReplayed(t *testing.T) {
-	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
-		up := harness.NewUpstream(t, serve)
-		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Defaults: "reference: {json: /id}"}
-		p := pair{up: up, reader: start(t, oldBinary(), cfg)}
-		cfg.Defaults += ", error_if: [{json: /error}]"
-		p.writer = start(t, newBinary(), cfg)
-		for _, status := range []int{200, 402} {
+	cfg := harness.Config{Routes: harness.PaymentsRoute, Defaults: "reference: {json: /id}, error_if: [{json: /error}]"}
+	forEachPair(t, cfg, func(t *testing.T, p pair) {
+		for _, status := range []int{200, 402, 500} {
 			req := request("/pay")
 			first := p.sendWith(t, p.writer, req, harness.Text(status, `{"error": "failed"}`))
 			p.reader.Send(t, req).WantReplayOf(t, first)
-			up.WantBodyExecutions(t, req.Body, 1)
-		}
-		if keys := p.writer.ListKeys(t, "failed=true"); len(keys) != 2 {
-			t.Errorf("got the failed keys %+v, want 2", keys)
+			p.wantSameDetails(t, "failed=true")
+			p.reader.PurgeKeys(t, "route=payments")
+			p.up.WantBodyExecutions(t, req.Body, 1)
 		}
 	})
 }

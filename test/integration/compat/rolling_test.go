@@ -20,16 +20,27 @@ const (
 	operationsPerStage = 100
 )
 
-// TestUpgradeAndRollbackUnderLoad replaces two 0.9.0 instances with this version one at a time,
-// and then rolls them back. Meanwhile, clients send every operation to both instances, and retry
-// operations from earlier stages. Afterward, both versions must have every result.
+// rollingRoutes has a route for each kind of key.
+const rollingRoutes = `
+  - {name: header, path: /header, ` + rollingSettings + `}
+  - {name: json, path: /json, ` + rollingSettings + `, ` + deriveFrom + `[{json: /id}]}
+  - {name: form, path: /form, ` + rollingSettings + `, ` + deriveFrom + `[{form: id}]}
+  - {name: xml, path: /xml, ` + rollingSettings + `, ` + deriveFrom + `[{xml: /pay/id}], fingerprint: {body: xml}}
+  - {name: fingerprint, path: /fingerprint, ` + rollingSettings + `, ` + deriveFrom + `[{fingerprint: 1h}]}`
+
+const rollingSettings = `scope_by_route: true, identity_header: X-Account, max_response_body: 4MiB`
+
+// TestUpgradeAndRollbackUnderLoad replaces two instances of the previous release with this version
+// one at a time, and then rolls them back. Meanwhile, clients send every operation to both
+// instances, and retry operations from earlier stages. Afterward, both versions must have every
+// result.
 func TestUpgradeAndRollbackUnderLoad(t *testing.T) {
 	harness.ForEachSharedStore(t, testUpgradeAndRollback)
 }
 
 func testUpgradeAndRollback(t *testing.T, s harness.Store) {
 	up := harness.NewUpstream(t, execute)
-	cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: sharedRoutes, Server: "shutdown_grace: 50s", Log: "level: warn"}
+	cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: rollingRoutes, Server: "shutdown_grace: 50s", Log: "level: warn"}
 	l := &load{t: t}
 	for i := range l.instances {
 		l.instances[i].Store(start(t, oldBinary(), cfg).Proxy)
@@ -65,11 +76,31 @@ func testUpgradeAndRollback(t *testing.T, s harness.Store) {
 	t.Logf("%d operations were executed once each", total)
 }
 
-// An operation is a numbered request. The number determines how the upstream responds.
+// An operation is a numbered request. The number determines its kind of key, and how the upstream
+// responds.
 type operation int
 
 func (op operation) request() harness.Request {
-	return harness.Request{Key: fmt.Sprintf("key-%d", op), Body: strconv.Itoa(int(op)), Header: []string{"X-Account: acme"}}
+	request := func(target, contentType, format string) harness.Request {
+		return harness.Request{
+			Target: target, Body: fmt.Sprintf(format, op+1),
+			Header: []string{"X-Account: acme", "Content-Type: " + contentType, fmt.Sprintf("X-Operation: %d", op)},
+		}
+	}
+	switch op % 7 { // coprime to the 25 of response, so that each kind of key gets each response
+	case 0:
+		return request("/json", "application/json", `{"id":%d}`)
+	case 1:
+		return request("/form", "application/x-www-form-urlencoded", "id=%d")
+	case 2:
+		return request("/xml", "text/xml", "<pay><id>%d</id></pay>")
+	case 3:
+		return request("/fingerprint", "text/plain", "identical %d")
+	default:
+		req := request("/header", "text/plain", "%d")
+		req.Key = fmt.Sprintf("key-%d", op)
+		return req
+	}
 }
 
 // response returns the upstream's response. A nil body means that the upstream drops the
@@ -89,7 +120,7 @@ func (op operation) response() (contentType string, body []byte) {
 
 // execute is the upstream's handler.
 func execute(w http.ResponseWriter, r *harness.UpstreamRequest) {
-	n, _ := strconv.Atoi(string(r.Body))
+	n, _ := strconv.Atoi(r.Header.Get("X-Operation"))
 	if contentType, body := operation(n).response(); body != nil {
 		respond(contentType, body)(w, r)
 	} else {

@@ -1,19 +1,20 @@
 #!/usr/bin/env bash
-# Builds version 0.9.0 from the git history, and runs test/integration/compat against it and bin/idemproxy.
+# Builds the previous release from the git history, and runs test/integration/compat against it and bin/idemproxy.
 # Arguments are passed to go test. Run it with `make test SUITE=compat`.
 #
 # A checkout without that history skips the test, or fails it if CI=true.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-commit=21bd0bd920d8102ea2a1aa78ed1a88743a34f6f5 # version 0.9.0
+commit=5134208f0ab26592374ecf0e16d2afcf7e397dc6
+version=1.0.0
 export TEST_PROGRAM=$PWD/bin/idemproxy TEST_OLD_PROGRAM=$PWD/.cache/compat/idemproxy-$commit
 
 if [ ! -x "$TEST_OLD_PROGRAM" ]; then
 	if ! error=$(git cat-file -e "$commit^{tree}" 2>&1); then
 		cat >&2 <<-END
-			compat: Compatibility with 0.9.0 was NOT TESTED.
-			This checkout lacks commit ${commit:0:8}, from which 0.9.0 is built ($error).
+			compat: Compatibility with $version was NOT TESTED.
+			This checkout lacks commit ${commit:0:8}, from which $version is built ($error).
 			In a shallow clone, run "git fetch --unshallow". For an exported tree, use a clone instead.
 		END
 		[ "${CI:-}" != true ] || exit 1
@@ -24,9 +25,12 @@ if [ ! -x "$TEST_OLD_PROGRAM" ]; then
 	rm -rf "$source"
 	mkdir -p "$source"
 	git archive "$commit" | tar -x -C "$source"
-	echo "compat: building 0.9.0 from commit ${commit:0:8}"
-	CGO_ENABLED=0 go -C "$source" build -buildvcs=false -trimpath \
-		-ldflags '-s -w -X main.version=0.9.0' -o "$TEST_OLD_PROGRAM" ./cmd/idemproxy
+	echo "compat: building $version from commit ${commit:0:8}"
+	# Use the release's own Go, because keys also depend on the standard library's parsers.
+	toolchain=go$(sed -n 's/^go //p' "$source/go.mod")
+	[ "${GOTOOLCHAIN:-}" != local ] || toolchain=local
+	GOTOOLCHAIN=$toolchain CGO_ENABLED=0 go -C "$source" build -buildvcs=false -trimpath \
+		-ldflags "-s -w -X main.version=$version+${commit:0:8}" -o "$TEST_OLD_PROGRAM" ./cmd/idemproxy
 fi
 
 make --no-print-directory build

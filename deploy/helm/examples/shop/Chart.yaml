@@ -6,5 +6,5 @@ version: 0.1.0
 appVersion: 0.1.0
 dependencies:
   - name: idemproxy
-    version: ">=0.9.0-0"
+    version: ">=1.0.0-0"
     repository: file://../../idemproxy

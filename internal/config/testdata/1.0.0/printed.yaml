@@ -151,6 +151,7 @@ defaults:
   reference:
     header: ""
     json: ""
+    xml: ""
     query: ""
     form: ""
     cookie: ""
@@ -257,6 +258,7 @@ routes:
     reference:
       header: ""
       json: ""
+      xml: ""
       query: ""
       form: ""
       cookie: ""

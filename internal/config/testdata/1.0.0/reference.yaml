@@ -58,7 +58,7 @@ limits:                      # requests that exceed either limit get 503 overloa
 store:
   type: memory               # memory: single instance, lost on restart; file: single instance, on local disk;
                              # redis and postgres: shared by all instances
-  key_prefix: "idem:"        # must be unique for each service that shares a Redis or PostgreSQL store
+  key_prefix: "idem:"        # must be unique for each service and environment that shares a Redis or PostgreSQL store
   timeout: 2s                # per store operation
   memory:
     max_entries: 200000      # when full, new keys get 503; unexpired entries are never evicted
@@ -176,10 +176,11 @@ routes:
       enabled: true
       parts: [method, path, query, body]
       body: auto             # auto: forms by field and file, others bytewise | json: also JSON by value | exact: always bytewise
+                             # xml: also XML without its ignored parts; see docs/guides/xml.md
       headers: []            # additional headers that must match
       cookies: []            # cookies that must match, such as [PHPSESSID]
       ignore: []             # form fields to ignore, such as [token, "*.x"]; with body: json, also JSON pointers,
-                             # such as [/timestamp]
+                             # such as [/timestamp]; with body: xml, only XML paths
     mismatch_status: 422     # status for a reused key: 422 | 409
 
     # Responses
@@ -193,6 +194,8 @@ routes:
     release_redirects: []    # redirects to these paths, such as [/login], also release the key; read docs/reference/rules.md first
     # release_if: []         # values that also release the key, such as [{json: /result, equals: retry_later}]
                              # or [{header: grpc-status, equals: 8}]; read docs/reference/rules.md first
+    # error_if: []           # values that make a 2xx count as a 500, such as [{json: /error}], [{xml: //fault}],
+                             # [{body_matches: ^ERROR}], or [{body_not_matches: ^OK}]
     unknown_statuses: [502, 503, 504]     # gateway errors that may hide an executed request; see on_unknown_outcome
                              # [] = record them like any other response
     drop_response_headers: []             # delivered, but not recorded, such as [Set-Cookie]
@@ -221,6 +224,7 @@ routes:
     # reference:             # the client's identifier for the operation; not a secret. Set one of these keys
     #   header: X-Order-Id
     #   json: /payment_ref
+    #   xml: /Envelope/Body/pay/orderNo
     #   query: ref
     #   form: ref
     #   cookie: cart_id
@@ -229,6 +233,7 @@ routes:
 
     # Failure handling
     on_unknown_outcome: hold # hold: 409 until the key expires or is resolved | release: the next retry executes again
+                             # at-least-once: like release, and any 5xx also releases the key
                              # resend: forward the retry to a service that deduplicates; see docs/guides/exactly-once.md
                              # reconcile: like hold, but a retry looks the operation up by its reference
     # reconcile:             # read the checklist in docs/guides/reconciliation.md first
