@@ -31,6 +31,7 @@ var releasedRoutes = strings.NewReplacer(
   - {name: combined, path: /combined, FOREVER, scope_by_route: true, DERIVED, key_from: [{all: [{header: X-Shop}, {query: order}]}]}
   - {name: webhook, path: /webhook, FOREVER, preset: webhook, key_from: [{json: /id}]}
   - {name: checkout, path: /checkout, FOREVER, preset: form, key_from: [{fingerprint: CENTURY}], identity: {from: [{cookie: session}]}}
+  - {name: login, path: /login, FOREVER, preset: form, key_from: [{fingerprint: CENTURY}], identity: {from: [{form: token}]}}
   - {name: hops, path: /hops/, FOREVER, scope_by_route: true}
   - {name: signup, path: /signup, FOREVER, scope_by_route: true}`)
 
@@ -107,6 +108,16 @@ func releasedEntries() []releasedEntry {
 		{
 			name: "ordinary cookie", request: post("/signup", "order-1007", "theme=dark", formType, "Cookie: theme=light"),
 			respond: reply(200, "saved", "Set-Cookie: theme=dark; Path=/"),
+		},
+
+		// Cookies on a route that identifies clients only by a form's token.
+		{
+			name: "same cookies", request: post("/login", "", "token=t2&theme=dark", formType, "Cookie: _ga=1; theme=light"),
+			respond: reply(200, "saved", "Set-Cookie: theme=dark; Path=/"),
+		},
+		{
+			name: "replaced session", request: post("/login", "", "token=t1&name=ann", formType, "Cookie: _ga=1; "+session),
+			respond: reply(303, "", "Location: /home", "Set-Cookie: session=fedcba9876543210; HttpOnly"),
 		},
 
 		// Each way of storing a body.
