@@ -38,6 +38,7 @@ func TestAPI(t *testing.T) {
 	current.add("computed-default unknown_ttl = %v", new(policy.DefaultRule()).EffectiveUnknownTTL())
 	current.add("computed-default max_buffered_bytes with GOMEMLIMIT=384MiB = %d, at most %d", budget.Limit(384<<20).Default(), budget.Limit(1<<40).Default())
 	current.add("computed-default store.redis.url = %s", redisstore.DefaultURL)
+	current.add("computed-default store.key_prefix where it is optional = %s", config.Default().Store.KeyPrefix)
 	current.addCommands()
 	current.addErrors(t)
 	current.addMetrics(t)

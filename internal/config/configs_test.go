@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -52,6 +53,9 @@ var (
 	yamlBlock = regexp.MustCompile("(?s)```yaml\n(.*?)```")
 )
 
+// storeFromEnvironment lists the files that leave store.type to an environment variable.
+var storeFromEnvironment = []string{"deploy/image/etc/idemproxy/idemproxy.yaml", "deploy/docker/config/idemproxy.yaml"}
+
 // warningsOf returns the warnings about a configuration that was found in the named file.
 func warningsOf(t *testing.T, name string, text []byte) []Diagnostic {
 	t.Helper()
@@ -61,6 +65,9 @@ func warningsOf(t *testing.T, name string, text []byte) []Diagnostic {
 		t.Fatal(err)
 	}
 	cfg, err := Load(Sources{File: file})
+	if err == nil && !slices.Contains(storeFromEnvironment, strings.TrimPrefix(name, "../../")) {
+		err = cfg.CheckStoreChoices()
+	}
 	if err != nil {
 		t.Errorf("%s: %v", name, err)
 		return nil
@@ -79,6 +86,7 @@ func TestReferenceEqualsDefaults(t *testing.T) {
 	route := policy.DefaultRule()
 	route.Name, route.Path = "payments", "/api/payments"
 	want.Routes = []policy.Rule{route}
+	want.Store.Type = "file" // has no default
 	want.origins = got.origins
 	if !reflect.DeepEqual(*got, want) {
 		t.Errorf("got  %+v\nwant %+v", *got, want)
@@ -102,7 +110,7 @@ func TestReferenceListsEverySetting(t *testing.T) {
 		case strings.HasPrefix(path, "defaults."):
 		// These settings appear only in comments. A pointer's default (unset) cannot be written,
 		// and the settings named here are shown as commented examples.
-		case field.Kind() == reflect.Pointer, path == "admin.ready_requires_store", path == "routes[0].response_timeout",
+		case field.Kind() == reflect.Pointer, path == "store.key_prefix", path == "admin.ready_requires_store", path == "routes[0].response_timeout",
 			path == "routes[0].record_response", path == "routes[0].in_flight_status", within("routes[0].release_if", path),
 			path == "routes[0].preset", within("routes[0].identity.from", path), path == "routes[0].scope_by_path",
 			path == "routes[0].redact_path", path == "routes[0].errors.page_file", within("routes[0].reference", path), within("routes[0].reconcile", path):

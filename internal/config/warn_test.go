@@ -33,18 +33,6 @@ func TestMissingIdentityWarning(t *testing.T) {
 	}
 }
 
-func TestDefaultStoreWarning(t *testing.T) {
-	for text, want := range map[string]int{
-		"routes: [{name: a, path: /a, identity_header: X-A}]":                        1,
-		"routes: [{name: a, path: /a, mode: observe}]":                               0,
-		"routes: [{name: a, path: /a, identity_header: X-A}]\nstore: {type: memory}": 0,
-	} {
-		if got := load(t, text).Warnings(nil); len(got) != want {
-			t.Errorf("%q: got warnings %v, want %d", text, got, want)
-		}
-	}
-}
-
 func TestRotatingIdentityWarning(t *testing.T) {
 	for settings, want := range map[string]string{
 		"identity_header: authorization":                           "identity_header",
@@ -115,10 +103,6 @@ func TestWarnings(t *testing.T) {
 		"address as the identity":     {"routes: [{name: a, path: /a, identity_header: X-Forwarded-For}]", []string{"1:47: warning: routes[0].identity_header: is an address"}},
 		"lookup without the identity": {lookup("/l?ref={reference}"), []string{"1:184: warning: routes[0].reconcile.url: does not carry the path account"}},
 		"lookup with the identity":    {lookup("/{account}/l?ref={reference}"), nil},
-		"Redis without prefix":        {"store: {type: redis}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services or environments share this redis"}},
-		"Redis with prefix":           {"store: {type: redis, key_prefix: 'idem:'}\nroutes: [{name: a, path: /a}]", nil},
-		"PostgreSQL without prefix":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d'}}\nroutes: [{name: a, path: /a}]", []string{"1:8: warning: store.key_prefix: is not set, so keys will collide if two services or environments share this postgres"}},
-		"PostgreSQL with own table":   {"store: {type: postgres, postgres: {url: 'postgres://u@h/d', table: a.b}}\nroutes: [{name: a, path: /a}]", nil},
 		"no routes":                   {"routes: []", []string{"1:9: warning: routes: no routes are configured"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -239,6 +239,8 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 		`config: {server: {listen: "localhost:8080"}}`:                                     `config.server.listen: probes and Services can't reach a loopback address`,
 		`config: {server: {drain_delay: "${DELAY:-5s}"}}`:                                  `terminationGracePeriodSeconds: required when`,
 		`config: {server: {drain_delay: 5}}`:                                               `/config/server/drain_delay`,
+		`{replicaCount: 1, config: {store: {type: null}}}`:                                 `config.store.type: required`,
+		`podSpec: {containers: [{name: idemproxy, args: [serve, --store=memory]}]}`:        `args: set config.store.type`,
 		`config: {store: {type: "${STORE}"}}`:                                              `config.store.type: can't be a variable`,
 		`extraEnv: [{name: IDEMPROXY_STORE_TYPE, value: memory}]`:                          `env: can't set IDEMPROXY_STORE_TYPE`,
 		`podSpec: {containers: [{name: idemproxy, args: ["--listen=:9000"]}]}`:             `args: set config.server.listen`,
@@ -324,6 +326,33 @@ func TestPreflight(t *testing.T) {
 		}
 		if pods := configs["release-idemproxy"]; got != "" && configs[got] != pods {
 			t.Errorf("%s: the Job reads\n%s\nbut the pods read\n%s", values, configs[got], pods)
+		}
+	}
+}
+
+// An upgrade stops the only pod of a memory or file store first, so a file that the new version
+// rejects would take the service down.
+func TestPreflightValidatesExistingConfigMapOfLocalStore(t *testing.T) {
+	for _, store := range []string{
+		`config: {store: {type: memory}}`,
+		`config: {store: {type: file}}`,
+		`config: {store: {type: file}}, persistence: {existingClaim: keys}`,
+		`config: {store: {type: file}}, mode: sidecar`,
+	} {
+		found := render(t, file(t, "{existingConfigMap: mine, replicaCount: 1, "+store+"}"))
+		i := slices.IndexFunc(found, func(o object) bool { return o.Kind == "Job" })
+		if i < 0 {
+			t.Fatalf("%s: there is no preflight Job", store)
+		}
+		pod := found[i].pod().Spec
+		if name := pod.Volumes[0].ConfigMap.Name; name != "mine" {
+			t.Errorf("%s: the Job reads the ConfigMap %q", store, name)
+		}
+		for _, mount := range pod.Containers[0].VolumeMounts {
+			usable := func(v core.Volume) bool { return v.Name == mount.Name && v.PersistentVolumeClaim == nil }
+			if !slices.ContainsFunc(pod.Volumes, usable) {
+				t.Errorf("%s: the Job's volume %s is missing, or is the running pod's", store, mount.Name)
+			}
 		}
 	}
 }

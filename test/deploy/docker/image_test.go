@@ -124,6 +124,7 @@ func TestImageVersion(t *testing.T) {
 func TestImageErrors(t *testing.T) {
 	parallel(t)
 	wantExit(t, dockerRun("--rm", image), 2, "upstream.url")
+	wantExit(t, dockerRun("--rm", "-e", "IDEMPROXY_UPSTREAM_URL=http://app:3000", image), 2, "IDEMPROXY_STORE_TYPE")
 	wantExit(t, dockerRun("--rm", image, "healthcheck"), 1, "connection refused")
 	wantExit(t, dockerRun("--rm", "-e", "IDEMPROXY_UPSTREAM_URL=http://app:3000", "-e", "IDEMPROXY_STORE_TYPE=file", image), 1, "read-only file system")
 }
@@ -134,8 +135,8 @@ func TestImageServes(t *testing.T) {
 	parallel(t)
 	const upstream = "IDEMPROXY_UPSTREAM_URL=http://127.0.0.1:3000"
 	for name, args := range map[string][]string{
-		"variable": {"-e", upstream, image},
-		"flag":     {image, "serve", "--upstream", "http://127.0.0.1:3000"},
+		"variable": {"-e", upstream, "-e", "IDEMPROXY_STORE_TYPE=memory", image},
+		"flag":     {image, "serve", "--upstream", "http://127.0.0.1:3000", "--store", "memory"},
 		"file":     {"-e", upstream, "-e", "IDEMPROXY_STORE_TYPE=file", "-v", "/var/lib/idemproxy", image},
 	} {
 		t.Run(name, func(t *testing.T) {

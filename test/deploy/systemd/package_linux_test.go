@@ -161,7 +161,9 @@ func TestPackage(t *testing.T) {
 		m.overwriteEnvironment(old, entry)
 		m.run(install, "nonsense: unknown setting")
 	}
-	m.run("sed -i /nonsense/d " + file + "; chmod 600 " + file) // valid, but only root can read it
+	m.run("sed -i -e /nonsense/d -e 's/type: file/# &/' " + file)
+	m.run(install, "store.type: is required", "The old version is still running")
+	m.run("sed -i 's/# type: file/type: file/' " + file + "; chmod 600 " + file) // valid, but only root can read it
 	m.run(install, "permission denied")
 	m.run(ready, "ready")
 	if m.run(pid) != old {

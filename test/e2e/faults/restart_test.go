@@ -190,7 +190,7 @@ func TestSocketForAnotherAddressIsRejected(t *testing.T) {
 	t.Parallel()
 	p := newActivatedProxy(t)
 	_, port, _ := net.SplitHostPort(p.Addr)
-	p.Spawn("serve", "--upstream", "http://127.0.0.1:1", "--listen", "127.0.0.2:"+port, "--admin-listen", p.AdminAddr)
+	p.Spawn("serve", "--upstream", "http://127.0.0.1:1", "--store", "memory", "--listen", "127.0.0.2:"+port, "--admin-listen", p.AdminAddr)
 	if !p.ExitsWithin(harness.Timeout) || p.Cmd.ProcessState.ExitCode() != 1 {
 		t.Fatal("want exit code 1")
 	}

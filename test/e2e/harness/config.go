@@ -45,7 +45,7 @@ func (s Config) YAML(addr, admin string) string {
 	}
 
 	if s.Store.YAML == "" {
-		s.Store = MemoryStore()
+		s.Store.YAML = MemoryStore().YAML
 	}
 	if sharedType.MatchString(s.Store.YAML) && !strings.Contains(s.Store.YAML, "key_prefix") {
 		s.Store.YAML += `, key_prefix: "idem:"`

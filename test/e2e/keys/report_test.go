@@ -49,7 +49,7 @@ func combinations(n int, jwksURL string) (routes []string) {
 // validRoutes drops the routes that validate rejects.
 func validRoutes(t *testing.T, routes []string) (valid []string) {
 	file := t.TempDir() + "/all.yaml"
-	harness.WriteFile(t, file, "routes:\n"+strings.Join(routes, "\n"))
+	harness.WriteFile(t, file, "store: {type: memory}\nroutes:\n"+strings.Join(routes, "\n"))
 	_, stdout, _ := harness.Run(t, "validate", "--json", file)
 	for i, route := range routes {
 		if !strings.Contains(stdout, fmt.Sprintf(`"setting": "routes[%d]`, i)) {

@@ -93,7 +93,7 @@ func TestServeWithoutConfigFile(t *testing.T) {
 	up := harness.NewUpstream(t, harness.Created)
 	p := harness.NewProxy(t)
 	p.Env = []string{"IDEMPROXY_SERVER_LISTEN=" + p.Addr, "IDEMPROXY_ADMIN_LISTEN=" + p.AdminAddr}
-	p.Launch("serve", "--upstream", up.URL)
+	p.Launch("serve", "--upstream", up.URL, "--store", "memory")
 	seen := 0
 	for _, method := range []string{"POST", "PUT", "PATCH", "DELETE"} {
 		for _, target := range []string{"/", "/a/b/c?x=1"} {

@@ -36,6 +36,7 @@ func (c *ConfigFlags) RegisterOverrides(cmd *cobra.Command) {
 // instance.
 func (c *ConfigFlags) RegisterServeOverrides(cmd *cobra.Command) {
 	c.RegisterOverrides(cmd)
+	c.override(cmd, "store.type", "store", "`type` of store: memory, file, redis, or postgres (store.type)")
 	c.override(cmd, "admin.listen", "admin-listen", "`address` for health checks and metrics; an empty value disables them (admin.listen, default :9090)")
 	c.override(cmd, "log.level", "log-level", "log `level`: debug, info, warn, or error (log.level, default info)")
 	c.override(cmd, "log.format", "log-format", "log `format`: json or console (log.format, default console on a terminal, otherwise json)")

@@ -76,6 +76,9 @@
 {{- if regexMatch "^--(admin-)?listen" . -}}
 {{- fail "args: set config.server.listen and config.admin.listen instead of the flags, because the chart reads the ports from config" -}}
 {{- end -}}
+{{- if regexMatch "^--store(=|$)" . -}}
+{{- fail "args: set config.store.type instead of --store, because it determines the volumes, the Secret and the replica count" -}}
+{{- end -}}
 {{- end -}}
 {{- $type := include "idemproxy.store" . -}}
 {{- $store := dig $type (dict) (include "idemproxy.storeConfig" . | fromYaml) -}}

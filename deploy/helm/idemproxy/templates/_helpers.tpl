@@ -64,7 +64,7 @@ redis://{{ include "idemproxy.redis.name" . }}.{{ .Release.Namespace }}.svc:6379
 
 {{/* The store type that determines the volumes and the replica count. */}}
 {{- define "idemproxy.store" -}}
-{{- dig "store" "type" "memory" .Values.config -}}
+{{- dig "store" "type" "" .Values.config | required "config.store.type: required; set it to redis or postgres, or to file or memory for a single replica" -}}
 {{- end -}}
 
 {{/* Converts a Go duration such as 1m30s to seconds, rounded up. A variable yields 0. */}}

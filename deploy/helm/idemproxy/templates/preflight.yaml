@@ -1,9 +1,11 @@
 {{- /*
 Checks the new configuration against the store before an upgrade. Hooks run before the release's objects
 are updated, so the Job has its own ConfigMap, and tolerates Secrets and a ServiceAccount that don't exist yet.
+The Job can't read the keys of a memory or file store, so it then runs only for an existingConfigMap, which no schema checks.
 Only an explicit `preflight.enabled: false` turns the check off.
 */ -}}
-{{- if and (ne (toString (.Values.preflight).enabled) "false") (has (include "idemproxy.store" .) (list "redis" "postgres")) -}}
+{{- $shared := has (include "idemproxy.store" .) (list "redis" "postgres") -}}
+{{- if and (ne (toString (.Values.preflight).enabled) "false") (or $shared .Values.existingConfigMap) -}}
 {{- include "idemproxy.check" . -}}
 {{- $name := printf "%s-preflight" (include "idemproxy.fullname" .) -}}
 {{- $labels := include "idemproxy.componentLabels" (list . "preflight") -}}
@@ -16,6 +18,14 @@ Only an explicit `preflight.enabled: false` turns the check off.
 {{- $_ := set (set $pod "containers" (list $container)) "restartPolicy" "Never" -}}
 {{- if and .Values.serviceAccount.create (not (lookup "v1" "ServiceAccount" .Release.Namespace $pod.serviceAccountName)) -}}
 {{- $_ := unset $pod "serviceAccountName" -}}
+{{- end -}}
+{{- if eq (include "idemproxy.store" .) "file" -}}
+{{- /* The running pod holds the store's volume, so the Job gets an empty one. */ -}}
+{{- $volumes := list -}}
+{{- range $pod.volumes -}}
+{{- if ne .name "idemproxy-data" }}{{ $volumes = append $volumes . }}{{ end -}}
+{{- end -}}
+{{- $_ := set $pod "volumes" (append $volumes (dict "name" "idemproxy-data" "emptyDir" (dict))) -}}
 {{- end -}}
 {{- range $pod.volumes -}}
 {{- if and (eq .name "idemproxy-config") .configMap (not $.Values.existingConfigMap) -}}

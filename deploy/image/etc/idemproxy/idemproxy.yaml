@@ -2,7 +2,11 @@
 # guards every POST, PUT, PATCH and DELETE request that has a key.
 upstream:
   url: "${IDEMPROXY_UPSTREAM_URL:-}" # docker run -e IDEMPROXY_UPSTREAM_URL=http://…
-# This file fails `validate --strict` until you choose a store and one way to identify your clients:
+# You must choose a store (docs/operations/stores.md):
+#   to try the proxy     IDEMPROXY_STORE_TYPE=memory, which forgets the keys in a restart
+#   one container        IDEMPROXY_STORE_TYPE=file, with a volume at /var/lib/idemproxy
+#   several containers   IDEMPROXY_STORE_TYPE=redis, with IDEMPROXY_STORE_REDIS_URL and IDEMPROXY_STORE_KEY_PREFIX
+# This file fails `validate --strict` until you choose one way to identify your clients:
 #   a gateway's header   IDEMPROXY_DEFAULTS_IDENTITY_HEADER=X-Account
 #   a JWT                IDEMPROXY_DEFAULTS_IDENTITY_JWT_CLAIM=sub, with …_JWT_JWKS_URL, …_JWT_ISSUER and …_JWT_AUDIENCE
 #   an API key           IDEMPROXY_DEFAULTS_IDENTITY_HEADER=Authorization and IDEMPROXY_DEFAULTS_IDENTITY_PERMANENT=true
