@@ -103,10 +103,30 @@ func TestReplayAuthGetsHostOfRoute(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
-func TestUnreadBodyDoesNotJoinNextRequest(t *testing.T) {
+// The server would take the unread body for the start of the next request, and quote it in an error.
+func TestPythonSuccessWithUnreadBody(t *testing.T) {
 	t.Parallel()
 	addr := testenv.FreeAddr()
 	startPython(t, addr, "http.server", "homemade.py", addr)
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: "  - {name: all, path: /}"})
+	for range 100 {
+		p.Send(t, harness.Request{Target: "/ping", Key: harness.NewKey(), Body: "card=4242424242424242"}).WantFresh(t, 200)
+		next := harness.Request{Key: harness.NewKey(), Header: []string{"Authorization: Bearer " + harness.APIKey}, Body: "100"}
+		p.Send(t, next).WantFresh(t, 201)
+	}
+
+	connection := func() string { return p.Send(t, harness.Request{Method: "GET", Target: "/page"}).Get("X-Client-Port") }
+	harness.Eventually(t, "requests without a body to share a connection", func() bool {
+		first := connection()
+		return connection() == first
+	})
+}
+
+// This server doesn't reveal that it is Python's.
+func TestUnreadBodyDoesNotJoinNextRequest(t *testing.T) {
+	t.Parallel()
+	addr := testenv.FreeAddr()
+	startPython(t, addr, "http.server", "homemade.py", addr, "homemade")
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute})
 	pay := func() (connection string) {
 		t.Helper()

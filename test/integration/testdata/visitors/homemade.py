@@ -1,10 +1,16 @@
-"""A server that reads a request's body only if it needs it."""
+"""A server that reads a request's body only if it needs it.
+
+Usage: homemade.py HOST:PORT [SERVER-HEADER]
+"""
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+
+    def version_string(self):
+        return sys.argv[2] if len(sys.argv) > 2 else super().version_string()
 
     def respond(self, status, body):
         self.send_response(status)
@@ -17,6 +23,9 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(200, b"page")
 
     def do_POST(self):
+        if self.path == "/ping":
+            self.respond(200, b"pong")
+            return
         if not self.headers.get("Authorization", "").startswith("Bearer "):
             self.respond(401, b"who are you?")
             return
