@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
 	"embed"
 	"errors"
 	"fmt"
@@ -146,7 +145,7 @@ func (s *subject) cpuTimes() (proxy, store time.Duration, err error) {
 func newClients(path string) []*client {
 	all := make([]*client, overloadClients)
 	for i := range all {
-		all[i] = newClient(path, fmt.Sprintf("%s-%03d-", rand.Text()[:12], i))
+		all[i] = newClient(path, randomUUID()[:24]) // the client completes the UUID with a counter
 	}
 	return all
 }
