@@ -15,6 +15,7 @@ import (
 func TestEveryItem(t *testing.T) {
 	r := &Record{
 		Time: time.UnixMilli(2000).UTC(), Route: "r", Fingerprint: policy.Fingerprint{1, 0, 2}, ReplayScope: policy.ReplayScope{3}, BodySum: 11,
+		Sender: policy.Sender{Host: 12, Audience: 13, Headers: 14, Cookies: 1 << 63},
 		Status: 201, MatchesErrorIf: true, Body: []byte("ok"), Trailer: Fields{"T": nil}, NotStored: true, Cause: "c", Parts: Parts{4, 5, 6},
 		Header: Fields{
 			"A": {"b"}, "Accept-Ranges": {"bytes"}, "Allow": {"x"}, "Content-Length": {"2"}, "Date": {"Thu, 01 Jan 1970 00:00:01 GMT"},
@@ -27,6 +28,7 @@ func TestEveryItem(t *testing.T) {
 		"\x4a\x01q\x50\x07\x5a\x01i\x60\x08\x68\x09\x72\x01M\x7a\x01/" + // 9 to 15
 		"\x80\x01\x01\x8a\x01\x01c\x90\x01\x04\x98\x01\x05\xa0\x01\x06\xaa\x01\x01f\xb2\x01\x01t" + // 16 to 22
 		"\xb8\x01\x0a\xc2\x01\x01d\xca\x01\x01e\xd2\x01\x01s\xd8\x01\x01\xe0\x01\x01\xe8\x01\x0b\xf0\x01\x01" + // 23 to 30
+		"\xf8\x01\x0c\x80\x02\x0d\x88\x02\x0e\x90\x02\x80\x80\x80\x80\x80\x80\x80\x80\x80\x01" + // 31 to 34
 		"\x32\x02ok"
 	b := r.Encode()
 	if got := string(b[:len(b)-4]); got != want {

@@ -189,8 +189,9 @@ func (l *Ledger) decideInChain(
 	if err != nil {
 		return StoreFailure(err), nil
 	}
+	// A new hop may have another Sender, because the redirect can change the host or set a cookie.
 	if parent.ReplayScope != (policy.ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
-		if rej := l.requireChallenge(ctx, root, parent); rej != nil {
+		if rej := l.requireChallenge(ctx, root, parent, otherCredentials); rej != nil {
 			return Decision{Rejection: rej}, nil
 		}
 	}
@@ -308,13 +309,15 @@ func (c *Claim) ReleaseUnauthenticated(ctx context.Context) error {
 
 // requireChallenge checks whether a request may follow a redirect that was recorded for other
 // credentials. It returns a rejection unless the upstream has since rejected those credentials.
-func (l *Ledger) requireChallenge(ctx context.Context, root driver.Entry, redirect *Record) *rejection.Rejection {
+func (l *Ledger) requireChallenge(
+	ctx context.Context, root driver.Entry, redirect *Record, difference mismatch,
+) *rejection.Rejection {
 	challenge, err := l.store.Get(ctx, challengeID(root, redirect.ReplayScope))
 	switch {
 	case err != nil:
 		return StoreFailure(driver.Exists(err)).Rejection
 	case challenge.State == driver.Free:
-		return otherCredentials()
+		return difference.rejection()
 	}
 	return nil
 }
@@ -326,7 +329,8 @@ func (l *Ledger) replayRedirect(
 	ctx context.Context, op *policy.Operation, found driver.Entry, record *Record,
 ) Decision {
 	d := l.replay(op, found, record)
-	if d.Rejection == nil || d.Rejection.Reason != rejection.ReplayScope || record.NotStored {
+	difference := record.compareSender(op)
+	if !d.Rejects(rejection.ReplayScope) || difference == otherHost || record.NotStored {
 		return d
 	}
 
@@ -334,7 +338,7 @@ func (l *Ledger) replayRedirect(
 	if op.IsHop() {
 		root = op.Ancestors[0]
 	}
-	if rej := l.requireChallenge(ctx, root, record); rej != nil {
+	if rej := l.requireChallenge(ctx, root, record, difference); rej != nil {
 		return Decision{Rejection: rej}
 	}
 

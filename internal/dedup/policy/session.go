@@ -73,6 +73,12 @@ func ReplacesSession(header Header, setCookies []string) bool {
 	return false
 }
 
+// DeletesCookie reports whether a Set-Cookie line deletes its cookie, and so holds no secret.
+func DeletesCookie(line string) bool {
+	_, value := splitSetCookie(line)
+	return slices.Contains(deletedCookieValues, value)
+}
+
 // ChangedCookies returns the request's values, by name, of the cookies to which a Set-Cookie line
 // gives another value.
 func ChangedCookies(header Header, setCookies []string) map[string][]string {

@@ -12,6 +12,7 @@ import (
 // A Request holds the parts of an HTTP request that keys and fingerprints are computed from.
 type Request struct {
 	Method string
+	Host   string
 	Target string               // path and query as forwarded, byte for byte
 	Header textproto.MIMEHeader // may be nil
 	Body   []byte

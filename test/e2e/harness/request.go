@@ -127,8 +127,11 @@ func RandomBody(execution, size int) []byte {
 // Unique returns prefix with a random suffix.
 func Unique(prefix string) string { return fmt.Sprintf("%s-%016x", prefix, rand.Uint64()) }
 
-// NewKey returns a unique idempotency key.
-func NewKey() string { return Unique("key") }
+// NewKey returns a random UUID, as SDKs send it. For a key that the proxy takes to be guessable, use
+// [Unique].
+func NewKey() string {
+	return fmt.Sprintf("%08x-%04x-4000-8000-%012x", rand.Uint32(), rand.IntN(1<<16), rand.Int64N(1<<48))
+}
 
 // MultipartRequest returns a request with a multipart/form-data body and a random boundary. Each
 // field is "name=content" or "name@filename=content".

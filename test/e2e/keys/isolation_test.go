@@ -167,8 +167,8 @@ func TestHostBesideRouteForAnotherPath(t *testing.T) {
 	p.Send(t, order("south.example.com", "/refund")).WantRejected(t, 422, "key_reuse")
 	up.WantExecutions(t, 1)
 	_, g := validateStrictly(t, p)
-	if !slices.Equal(g[0].Shares, []string{"two"}) || states(g[0].Replays, "on any host") || !states(g[1].Replays, "on any host") {
-		t.Errorf("got guarantees %+v, want shared keys, and replays on any host only for route two", g)
+	if !slices.Equal(g[0].Shares, []string{"two"}) || states(g[0].Replays, "host") || !states(g[1].Replays, "on the same host unless the key is random") {
+		t.Errorf("got guarantees %+v, want shared keys, and a statement about hosts only for route two", g)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestHostAsTenant(t *testing.T) {
 		p.Send(t, on(host)).WantRejected(t, 400, "invalid_identity")
 	}
 	up.WantExecutions(t, 3)
-	if _, g := validateStrictly(t, p); !strings.Contains(g[0].Terms, "Host") || states(g[0].Replays, "on any host") {
+	if _, g := validateStrictly(t, p); !strings.Contains(g[0].Terms, "Host") || states(g[0].Replays, " host") {
 		t.Errorf("got guarantee %+v, want keys and replays per Host", g[0])
 	}
 
@@ -249,7 +249,8 @@ func TestTokenForAnotherAudience(t *testing.T) {
 		return p.Send(t, order("", target, "Authorization: Bearer "+iss.token(t, "ann", jwt.MapClaims{"aud": audience})))
 	}
 	first := send("/any", "pay").WantFresh(t, 201)
-	send("/any", "game").WantReplayOf(t, first)
+	wantOtherSender(t, send("/any", "game"), "another audience")
+	send("/any", "pay").WantReplayOf(t, first)
 	send("/pay", "pay").WantFresh(t, 201)
 	wantUnauthorized(t, send("/pay", "game"))
 	up.WantExecutions(t, 2)

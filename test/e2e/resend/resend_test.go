@@ -120,6 +120,27 @@ func TestOnlyTheSameRequestIsResent(t *testing.T) {
 	p.Send(t, req).WantFresh(t, 201)
 }
 
+func TestGuessableKeyIsResentOnlyForItsSender(t *testing.T) {
+	t.Parallel()
+	s, p := start(t, harness.MemoryStore(), route())
+	ann := harness.Request{Key: "order-1001", Body: "amount=1", Header: []string{"Cookie: sessionid=ann"}}
+	bob, live, pod := ann, ann, ann
+	bob.Header = []string{"Cookie: sessionid=bob"}
+	live.Host = "live.example"
+	pod.Host = "10.0.0.7"
+
+	s.loseResponse(t, p, ann)
+	wantUnknown(t, p.Send(t, bob), false)
+	wantUnknown(t, p.Send(t, live), false)
+	s.want(t, ann, 1, 1)
+
+	resent := p.Send(t, pod).WantFresh(t, 201)
+	p.Send(t, bob).WantRejected(t, 409, "replay_scope")
+	p.Send(t, live).WantRejected(t, 409, "replay_scope")
+	p.Send(t, ann).WantReplayOf(t, resent)
+	s.want(t, ann, 2, 1)
+}
+
 // TestResponses shows what each kind of response does to a first attempt and to a resend.
 func TestResponses(t *testing.T) {
 	t.Parallel()

@@ -43,6 +43,7 @@ type releasedEntry struct {
 	request    harness.Request
 	respond    harness.Handler
 	statusOnly bool // the route records only the status
+	guessable  bool // a stranger could send the request, so its replay has no cookies
 	// large means that the body is stored in parts, which takes over 1 MiB. Gzip can't shrink
 	// encrypted parts, so only test/integration/compat covers those.
 	large bool
@@ -51,9 +52,15 @@ type releasedEntry struct {
 // wantReplay checks that got is the same as the replay that the snapshot's writer sent.
 func (e releasedEntry) wantReplay(t *testing.T, got, want *harness.Response) {
 	t.Helper()
-	if e.statusOnly {
+	switch {
+	case e.statusOnly:
 		got.WantEqual(t, want, "Date") // not recorded
-	} else {
+	case e.guessable:
+		got.WantEqual(t, want, "Set-Cookie")
+		if cookie := got.Get("Set-Cookie"); cookie != "" {
+			t.Errorf("got Set-Cookie %q, want none", cookie)
+		}
+	default:
 		got.WantEqual(t, want)
 	}
 }
@@ -107,7 +114,7 @@ func releasedEntries() []releasedEntry {
 		},
 		{
 			name: "ordinary cookie", request: post("/signup", "order-1007", "theme=dark", formType, "Cookie: theme=light"),
-			respond: reply(200, "saved", "Set-Cookie: theme=dark; Path=/"),
+			respond: reply(200, "saved", "Set-Cookie: theme=dark; Path=/"), guessable: true,
 		},
 
 		// Cookies on a route that identifies clients only by a form's token.
