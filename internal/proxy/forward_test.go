@@ -14,6 +14,7 @@ import (
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/store/driver"
+	"idemproxy/test/support/testenv"
 )
 
 // The upstream receives the request target byte for byte, whether or not the request is guarded.
@@ -62,7 +63,12 @@ func TestPreserveHost(t *testing.T) {
 // client.
 func TestAuthenticatedConnectionIsNotReused(t *testing.T) {
 	var peers []string
-	f := newTestProxy(t, options(serve(t, func(_ http.ResponseWriter, r *http.Request) { peers = append(peers, r.RemoteAddr) }), ruleFor("/g")))
+	f := newTestProxy(t, options(serve(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/upload" {
+			peers = append(peers, r.RemoteAddr)
+		}
+	}), ruleFor("/g")))
+	testenv.KeepBusy(t, f.server.Listener.Addr().String())
 	for _, path := range []string{"/g", "/free"} {
 		f.send(post(path, "login", "Authorization: NTLM x"))
 		login, last := peers[len(peers)-1], ""

@@ -110,6 +110,7 @@ func TestKeyedGETIsNeverResent(t *testing.T) {
 				}}
 			}
 			f := newTestProxy(t, o)
+			testenv.KeepBusy(t, f.server.Listener.Addr().String())
 			attempts, page := 0, ""
 			// The idle connection may expire before the request is sent. On a new one, each attempt
 			// executes once.

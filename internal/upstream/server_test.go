@@ -125,6 +125,7 @@ func connect(t *testing.T, url string, change ...func(*Config)) *Upstream {
 		// reuse connections immediately; TestServerClosesEveryConnection covers the probations in
 		// http1.put
 		h.passedProbations = requiredProbations
+		h.renewals.SetBurst(0) // renew_test.go covers renewals
 	}
 	return u
 }

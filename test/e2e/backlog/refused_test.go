@@ -98,27 +98,27 @@ func TestDeadBackendIsNoOutage(t *testing.T) {
 // Only new connections fail, as they do without DNS. The port never opens again. One payment keeps
 // a connection busy meanwhile, because an idle one could expire on a slow machine.
 //
-// The simulation's TestPooledConnectionsOutlastDNSOutage has the races between the requests.
+// A local HTTP/1.1 connection would be renewed instead. The simulation's
+// TestPooledConnectionsOutlastDNSOutage covers that protocol, and the races between the requests.
 func TestPooledConnectionEndsOutage(t *testing.T) {
-	forEachScheme(t, func(t *testing.T, scheme string) {
-		up, p, shim := startWithShim(t, scheme, harness.PaymentsRoute, harness.Created)
-		harness.Eventually(t, "the proxy to reuse connections", func() bool {
-			accepted := shim.Accepted()
-			wantPaid(t, up, pay(p.Proxy))
-			return shim.Accepted() == accepted
-		})
-		p.AwaitHealthPath(t)
-		g := harness.NewGate(t)
-		up.SetHandler(harness.Gated(g, harness.Created))
-		running := pay(p.Proxy)
-		g.AwaitArrival(t)
-		shim.Refuse()
-		const excess = 5 // keys for which the pool has no connection
-		payments := paySteadily(p.Proxy, shim.Accepted()-1+excess, 0)
-		p.AwaitWaitingFor(t, "upstream", excess)
-		g.Open()
-		wantPaid(t, up, append(payments, running)...)
+	t.Parallel()
+	up, p, shim := startWithShim(t, "h2c", harness.PaymentsRoute, harness.Created)
+	harness.Eventually(t, "the proxy to reuse connections", func() bool {
+		accepted := shim.Accepted()
+		wantPaid(t, up, pay(p.Proxy))
+		return shim.Accepted() == accepted
 	})
+	p.AwaitHealthPath(t)
+	g := harness.NewGate(t)
+	up.SetHandler(harness.Gated(g, harness.Created))
+	running := pay(p.Proxy)
+	g.AwaitArrival(t)
+	shim.Refuse()
+	const excess = 5 // keys for which the pool has no connection
+	payments := paySteadily(p.Proxy, shim.Accepted()-1+excess, 0)
+	p.AwaitWaitingFor(t, "upstream", excess)
+	g.Open()
+	wantPaid(t, up, append(payments, running)...)
 }
 
 func TestStreamResetDuringRefusalLeavesKeyFree(t *testing.T) {

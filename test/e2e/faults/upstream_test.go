@@ -34,6 +34,7 @@ func keyedRequest(method, target, header, body string) (harness.Request, string)
 // returns the request, the response, and the single execution.
 func failOnReusedConn(t *testing.T, p *harness.Proxy, up *harness.RawUpstream, handler harness.RawHandler, method, target, header, body string) (harness.Request, *harness.Response, harness.Execution) {
 	t.Helper()
+	defer testenv.KeepBusy(t, p.Addr)()
 	for tries := 0; ; tries++ {
 		if tries == 10 {
 			t.Fatal("no upstream connection was reused in 10 attempts")

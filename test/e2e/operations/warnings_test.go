@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
 )
 
 // A watchedProxy has the README's route and a webhook route, both in one mode.
@@ -178,6 +179,9 @@ func startClosingUpstream(t *testing.T) string {
 	}
 	var started atomic.Bool
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/upload" { // see testenv.KeepBusy
+			return
+		}
 		c, _ := r.Context().Value(connKey{}).(*conn)
 		closes := c.used.Swap(true) || !started.Swap(true)
 		if closes && r.Method == http.MethodPost {
@@ -204,6 +208,7 @@ func TestOnlyReusedConnectionRaisesWarning(t *testing.T) {
 				Store: harness.MemoryStore(), UpstreamURL: c.scheme + "://" + startClosingUpstream(t), Upstream: "health_path: none",
 				Routes: "\n  - {name: pay, path: /pay, mode: " + c.mode + "}",
 			})}
+			testenv.KeepBusy(t, p.Addr)
 			for _, want := range []string{"[]", "[{pay reused_connection 1}]"} {
 				harness.Eventually(t, "a connection to close", func() bool { return p.Send(t, harness.Request{Key: harness.NewKey()}).Status == 502 })
 				p.wantWarnings(t, want)

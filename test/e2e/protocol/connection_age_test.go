@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
 )
 
 // An agingUpstream speaks HTTP/1.1 and h2c, and reports in a header which connection carried each
@@ -82,6 +83,9 @@ func TestMaxConnectionAge(t *testing.T) {
 				p := harness.Start(t, harness.Config{
 					Store: harness.MemoryStore(), UpstreamURL: scheme + "://" + up.addr, Upstream: "max_connection_age: 1s", Routes: harness.PaymentsRoute,
 				})
+				if scheme == "http" {
+					testenv.KeepBusy(t, p.Addr)
+				}
 				slow := p.SendAsync(harness.Request{Target: target + "?slow", Key: harness.NewKey()})
 				up.gate.AwaitArrival(t)
 				old := awaitReplacement(t, p, target)

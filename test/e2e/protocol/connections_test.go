@@ -123,6 +123,7 @@ func TestUpstreamKeepAliveTimeoutIsHonored(t *testing.T) {
 		return true
 	})
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	testenv.KeepBusy(t, p.Addr)
 	for _, target := range []string{"/pay", "/free"} {
 		reuses := func() bool {
 			req := harness.Request{Target: target, Key: harness.NewKey()}
@@ -179,6 +180,7 @@ func TestOnlySafeRequestsAreRetried(t *testing.T) {
 	} {
 		up := harness.NewRawUpstream(t, harness.RawCreated)
 		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+		testenv.KeepBusy(t, p.Addr)
 		var res *harness.Response
 		var sent, nth atomic.Int32
 		// Retry, because the idle connection may expire before the proxy can reuse it.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"syscall"
 	"testing"
+	"time"
 
 	"idemproxy/test/e2e/harness"
+	"idemproxy/test/support/testenv"
 )
 
 // repeat causes a fault that does harm only if the proxy happens to reuse a connection. If the
@@ -37,7 +39,7 @@ func (c *customers) warmUp() {
 }
 
 // FastAPI closes a connection when a background task fails, even if the next payment is running on
-// it.
+// it. The service is busy, so the proxy doesn't renew its connections.
 func TestFailingBackgroundTask(t *testing.T) {
 	t.Parallel()
 	const webhook = "preset: webhook, key_from: [{form: item}]"
@@ -50,6 +52,7 @@ func TestFailingBackgroundTask(t *testing.T) {
 		{name: "webhook recipe", rule: webhook, upstream: excerpt(t, "configs/webhooks.yaml", "keep_alive:", "\n")},
 	}, func(t *testing.T, s setup) {
 		c := s.connect(t, server.addr)
+		testenv.KeepBusy(t, c.addr)
 		c.repeat(t, func() {
 			c.warmUp()
 			c.send("/pay?receipt=true")
@@ -63,30 +66,41 @@ func TestFailingBackgroundTask(t *testing.T) {
 func TestThreadedGunicornReload(t *testing.T) {
 	t.Parallel()
 	server := startPython(t, "gunicorn --bind 127.0.0.1:PORT --threads 4 threaded:app")
+	reloadUnder := func(clients int, pause time.Duration) func(*testing.T, setup) {
+		return func(t *testing.T, s setup) {
+			c := s.connect(t, server.addr)
+			c.repeat(t, func() {
+				c.warmUp()
+				time.Sleep(pause)
+				load, stop := context.WithCancel(t.Context())
+				defer c.running.Wait()
+				defer stop()
+				for range clients {
+					c.running.Go(func() {
+						for ; load.Err() == nil; time.Sleep(pause) {
+							c.send("/pay")
+						}
+					})
+				}
+				server.reload(t)
+			})
+			c.finish(t, server.executions)
+		}
+	}
+	compare(t, []setup{{name: "light traffic"}}, reloadUnder(1, 20*time.Millisecond))
 	compare(t, []setup{
 		{name: "no proxy", direct: true},
-		{name: "default", want: harm{lost: true}},
+		{name: "heavy traffic", want: harm{lost: true}},
 		{name: "no reuse", upstream: "keep_alive: false"},
-	}, func(t *testing.T, s setup) {
-		c := s.connect(t, server.addr)
-		c.repeat(t, func() {
-			load, stop := context.WithCancel(t.Context())
-			defer c.running.Wait()
-			defer stop()
-			for range 6 {
-				c.running.Go(func() {
-					for load.Err() == nil {
-						c.send("/pay")
-					}
-				})
-			}
-			c.warmUp()
-			exits := server.logged("Worker exiting")
-			if err := server.Cmd.Process.Signal(syscall.SIGHUP); err != nil {
-				t.Fatal(err)
-			}
-			harness.Eventually(t, "the old worker to exit", func() bool { return server.logged("Worker exiting") > exits })
-		})
-		c.finish(t, server.executions)
-	})
+	}, reloadUnder(12, 0))
+}
+
+// reload replaces gunicorn's worker, and waits until the old one has exited.
+func (s pythonServer) reload(t *testing.T) {
+	t.Helper()
+	exits := s.logged("Worker exiting")
+	if err := s.Cmd.Process.Signal(syscall.SIGHUP); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "the old worker to exit", func() bool { return s.logged("Worker exiting") > exits })
 }

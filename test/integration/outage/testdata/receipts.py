@@ -14,6 +14,11 @@ async def send_receipt():
     raise ConnectionError("the mail server is down")
 
 
+@app.post("/upload")
+async def upload(request: Request):
+    await request.body()
+
+
 @app.post("/pay", status_code=201)
 async def pay(request: Request, tasks: BackgroundTasks, receipt: bool = False, seconds: float = 0.01):
     print("executed", (await request.body()).decode(), flush=True)

@@ -1,0 +1,105 @@
+package upstream
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"golang.org/x/time/rate"
+
+	"idemproxy/test/support/testenv"
+)
+
+// allowRenewals lets u renew n connections, however much time passes.
+func allowRenewals(u *Upstream, n int) *Upstream {
+	u.http1.renewals = rate.NewLimiter(0, n)
+	return u
+}
+
+// wantDials sends three requests, one after another, and checks how many connections they open.
+func wantDials(t *testing.T, s *server, u *Upstream, rt http.RoundTripper, want int32) {
+	t.Helper()
+	before := s.dials.Load()
+	client, closed := WithClientConn(t.Context())
+	defer closed()
+	for range 3 {
+		if _, _, err := roundTrip(rt, request(t, u, "POST", "/", "").WithContext(client)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := s.dials.Load() - before; got != want {
+		t.Errorf("got %d new connections, want %d", got, want)
+	}
+}
+
+func TestRenewal(t *testing.T) {
+	t.Run("loopback", func(t *testing.T) {
+		s := serve(t, nil, always(created))
+		u := allowRenewals(connect(t, s.url()), 9)
+		wantDials(t, s, u, u.Guarded, 3)
+		testenv.Eventually(t, "the replaced connections are closed", func() bool { return s.open.Load() == 1 })
+	})
+	t.Run("Unix socket", func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "s")
+		l, err := net.Listen("unix", path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := serve(t, l, always(created))
+		u := allowRenewals(connect(t, "unix://"+path), 9)
+		wantDials(t, s, u, u.Guarded, 3)
+	})
+	t.Run("beyond the rate", func(t *testing.T) {
+		s := serve(t, nil, always(created))
+		u := allowRenewals(connect(t, s.url()), 1)
+		wantDials(t, s, u, u.Guarded, 2)
+	})
+	t.Run("unguarded", func(t *testing.T) {
+		s := serve(t, nil, always(created))
+		u := allowRenewals(connect(t, s.url()), 9)
+		wantDials(t, s, u, u.Unguarded, 1)
+	})
+	t.Run("TLS", func(t *testing.T) {
+		s, u := serveTLS(t, 0, always(created))
+		wantDials(t, s, allowRenewals(u, 9), u.Guarded, 1)
+	})
+	t.Run("NTLM", func(t *testing.T) {
+		s := serve(t, nil, always("HTTP/1.1 401 Unauthorized\r\nWww-Authenticate: NTLM\r\nContent-Length: 0\r\n\r\n"))
+		u := allowRenewals(connect(t, s.url()), 9)
+		wantDials(t, s, u, u.Guarded, 1)
+	})
+}
+
+type remoteConn struct{ net.Conn }
+
+func (remoteConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)} }
+
+func TestNoRenewalForAnotherHost(t *testing.T) {
+	u := allowRenewals(connect(t, "http://127.0.0.1:1"), 9)
+	if u.http1.shouldRenew(&conn{Conn: remoteConn{}, pool: u.http1}) {
+		t.Error("a connection to another host would be renewed")
+	}
+}
+
+func TestNoRenewalWhileServiceIsBusy(t *testing.T) {
+	finish := make(chan struct{})
+	s := serve(t, nil, func(c net.Conn, _ int, req *http.Request) bool {
+		if req.URL.Path == "/slow" {
+			<-finish
+		}
+		io.WriteString(c, created)
+		return true
+	})
+	u := allowRenewals(connect(t, s.url()), 9)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer close(finish)
+	for range maxAwaitedToRenew {
+		running.Go(func() { roundTrip(u.Unguarded, request(t, u, "POST", "/slow", "")) })
+	}
+	testenv.Eventually(t, "the service is busy", func() bool { return s.executed.Load() == maxAwaitedToRenew })
+	wantDials(t, s, u, u.Guarded, 1)
+}
