@@ -1,0 +1,59 @@
+package policy
+
+import (
+	"bytes"
+	"compress/gzip"
+	"encoding/binary"
+	"io"
+	"strings"
+)
+
+// maxDecompressed limits the size to which a response is decompressed for a condition.
+const maxDecompressed = 1 << 20
+
+func contentEncoding(header Header) string {
+	return strings.ToLower(strings.Join(header["Content-Encoding"], ","))
+}
+
+func isGzip(header Header) bool {
+	encoding := contentEncoding(header)
+	return encoding == "gzip" || encoding == "x-gzip"
+}
+
+// decompress returns a response's body without its content encoding. It returns nil if the encoding
+// is not supported, or the body is corrupt or expands to more than limit bytes.
+func decompress(header Header, body []byte, limit int64) []byte {
+	switch encoding := contentEncoding(header); {
+	case encoding == "", encoding == "identity", len(body) == 0:
+		return body
+	case isGzip(header):
+		return gunzip(body, min(limit, gzipSize(body)))
+	default:
+		return nil
+	}
+}
+
+// gzipSize returns the size that a gzip member declares for its contents (RFC 1952, section 2.3.1).
+// A member that expands to more is corrupt, or exceeds 4 GiB.
+func gzipSize(compressed []byte) int64 {
+	if len(compressed) < 4 {
+		return 0
+	}
+	return int64(binary.LittleEndian.Uint32(compressed[len(compressed)-4:]))
+}
+
+// gunzip returns the contents of a single gzip member, or nil if they are larger than limit,
+// corrupt, or followed by more data. Clients disagree about whether to read a second member.
+func gunzip(compressed []byte, limit int64) []byte {
+	input := bytes.NewReader(compressed)
+	z, err := gzip.NewReader(input)
+	if err != nil {
+		return nil
+	}
+	z.Multistream(false)
+	plain, err := io.ReadAll(io.LimitReader(z, limit+1))
+	if err != nil || int64(len(plain)) > limit || input.Len() > 0 {
+		return nil
+	}
+	return plain
+}
