@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"io"
 	"strings"
+	"sync"
 )
 
 // maxDecompressed limits the size to which a response is decompressed for a condition.
@@ -42,17 +43,30 @@ func gzipSize(compressed []byte) int64 {
 	return int64(binary.LittleEndian.Uint32(compressed[len(compressed)-4:]))
 }
 
+// A gzipReader is reused, because its window and tables take about 40 KiB.
+type gzipReader struct {
+	gzip.Reader
+	input bytes.Reader
+}
+
+var gzipReaders = sync.Pool{New: func() any { return new(gzipReader) }}
+
 // gunzip returns the contents of a single gzip member, or nil if they are larger than limit,
 // corrupt, or followed by more data. Clients disagree about whether to read a second member.
 func gunzip(compressed []byte, limit int64) []byte {
-	input := bytes.NewReader(compressed)
-	z, err := gzip.NewReader(input)
-	if err != nil {
+	z := gzipReaders.Get().(*gzipReader)
+	defer func() {
+		z.input.Reset(nil) // the pool must not keep the body alive
+		gzipReaders.Put(z)
+	}()
+	z.input.Reset(compressed)
+	if err := z.Reset(&z.input); err != nil {
 		return nil
 	}
 	z.Multistream(false)
+
 	plain, err := io.ReadAll(io.LimitReader(z, limit+1))
-	if err != nil || int64(len(plain)) > limit || input.Len() > 0 {
+	if err != nil || int64(len(plain)) > limit || z.input.Len() > 0 {
 		return nil
 	}
 	return plain
