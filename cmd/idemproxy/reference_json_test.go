@@ -35,7 +35,7 @@ var jsonObjects = []jsonObject{
 		"lease_left_seconds":  "The time until the lease of a key in progress expires.",
 		"ttl_left_seconds":    "The time until the key expires.",
 		"status":              "The status of the recorded response.",
-		"error_if":            "The response has a 2xx status, but matched the route's `error_if`.",
+		"error_if":            "The response has a 2xx status, but matched the route's `error_if` or its default.",
 		"response_not_stored": "The request was executed, but retries can't get its response.",
 		"size_bytes":          "The stored size.",
 	}},

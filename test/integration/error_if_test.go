@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -75,6 +76,12 @@ func recipe(t *testing.T, heading string) string {
 		t.Fatalf("the guide has no recipe for %s", heading)
 	}
 	return m[1]
+}
+
+// withoutErrorIf removes error_if, which is the last setting of each recipe.
+func withoutErrorIf(route string) string {
+	route, _, _ = strings.Cut(route, "    error_if:")
+	return route
 }
 
 // An orderService is ordersScript with its database and its proxy.
@@ -230,14 +237,13 @@ func TestDatabaseOutageBehindErrorsIn200(t *testing.T) {
 				check(t, &s)
 			})
 		}
-		run("without error_if", strings.NewReplacer("error_if:", "# error_if:").Replace, func(t *testing.T, s *orderService) {
+		run("empty error_if", strings.NewReplacer("error_if:", "error_if: [] #").Replace, func(t *testing.T, s *orderService) {
 			lost, duplicated := s.retryAll()
 			if _, listed := s.listFailed(); lost != allOrders-committedOrders || duplicated+len(listed) != 0 {
 				t.Errorf("%d orders are listed; want every uncommitted order lost and none listed", len(listed))
 			}
-			s.proxy.AwaitLog(t, "error_in_success")
 		})
-		run("at most once", strings.Clone, func(t *testing.T, s *orderService) {
+		wantListed := func(t *testing.T, s *orderService) {
 			lost, duplicated := s.retryAll()
 			header, listed := s.listFailed()
 			if len(listed) != lost+committedOrders || duplicated != 0 || lost > allOrders/2 {
@@ -247,8 +253,11 @@ func TestDatabaseOutageBehindErrorsIn200(t *testing.T) {
 			if lost, duplicated := s.retryAll(); lost+duplicated != 0 {
 				t.Error("want each order exactly once after the import")
 			}
-		})
-		run("at least once", func(route string) string { return route + "    on_unknown_outcome: at-least-once\n" }, func(t *testing.T, s *orderService) {
+		}
+		atLeastOnce := func(route string) string { return route + "    on_unknown_outcome: at-least-once\n" }
+		run("default", withoutErrorIf, wantListed)
+		run("at most once", strings.Clone, wantListed)
+		run("at least once", atLeastOnce, func(t *testing.T, s *orderService) {
 			lost, duplicated := s.retryAll()
 			if _, listed := s.listFailed(); lost+len(listed) != 0 || duplicated != committedOrders {
 				t.Errorf("%d orders are listed; want none listed or lost, and only the committed ones twice", len(listed))
@@ -257,14 +266,25 @@ func TestDatabaseOutageBehindErrorsIn200(t *testing.T) {
 	}
 }
 
+func TestGRPCServerErrors(t *testing.T) {
+	t.Parallel()
+	route := recipe(t, "gRPC")
+	t.Run("recipe", func(t *testing.T) { testGRPCServerErrors(t, route, true) })
+	t.Run("default", func(t *testing.T) { testGRPCServerErrors(t, withoutErrorIf(route), true) })
+	t.Run("default, without a message", func(t *testing.T) { testGRPCServerErrors(t, withoutErrorIf(route), false) })
+}
+
 // The service answers each call with the code that its reference names. It also serves its health
 // path on the gRPC port.
-func TestGRPCRecipe(t *testing.T) {
-	t.Parallel()
+func testGRPCServerErrors(t *testing.T, route string, sendsMessage bool) {
+	var executions atomic.Int64
 	calls := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 		code, _ := strconv.Atoi(metadata.ValueFromIncomingContext(stream.Context(), "x-order")[0])
-		if err := stream.SendMsg(new(emptypb.Empty)); err != nil { // so that the code is in the trailers
-			return err
+		executions.Add(1)
+		if sendsMessage || codes.Code(code) == codes.OK { // the code is then in the trailers
+			if err := stream.SendMsg(new(emptypb.Empty)); err != nil {
+				return err
+			}
 		}
 		return status.Error(codes.Code(code), "failed")
 	}))
@@ -277,7 +297,7 @@ func TestGRPCRecipe(t *testing.T) {
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
 	p := harness.Start(t, harness.Config{
-		Store: harness.RedisStore(t), UpstreamURL: "h2c://" + l.Addr().String(), Upstream: "health_path: /health", Routes: recipe(t, "gRPC"),
+		Store: harness.RedisStore(t), UpstreamURL: "h2c://" + l.Addr().String(), Upstream: "health_path: /health", Routes: route,
 	})
 	conn, err := grpc.NewClient("passthrough:///"+p.Addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -292,11 +312,15 @@ func TestGRPCRecipe(t *testing.T) {
 			if err := conn.Invoke(ctx, "/shop.Till/Pay", new(emptypb.Empty), new(emptypb.Empty)); status.Code(err) != code {
 				return fmt.Errorf("got %w, want %v", err, code)
 			}
+			_ = conn.Invoke(ctx, "/shop.Till/Pay", new(emptypb.Empty), new(emptypb.Empty)) // only its execution matters
 			return nil
 		})
 	}
 	if err := clients.Wait(); err != nil {
 		t.Fatal(err)
+	}
+	if got := executions.Load(); got != int64(codes.Unauthenticated) {
+		t.Errorf("got %d executions, want one for each of the %d codes", got, codes.Unauthenticated)
 	}
 	p.AwaitHealthPath(t)
 	header, rows := (&orderService{t: t, proxy: p}).listFailed()

@@ -148,3 +148,45 @@ func TestErrorIfIsObserved(t *testing.T) {
 	p.Send(t, req)
 	p.AwaitObserved(t, "executed", 1)
 }
+
+const (
+	graphQLCrash   = `{"data": null, "errors": [{"message": "down", "path": ["pay"]}]}`
+	graphQLDecline = `{"data": null, "errors": [{"message": "no", "path": ["pay"], "extensions": {"code": "DECLINED"}}]}`
+	jsonRPCCrash   = `{"jsonrpc": "2.0", "id": 1, "error": {"code": -32603, "message": "down"}}`
+)
+
+func TestProtocolErrorIsListedAndNeverFreesKey(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	p := harness.StartWithControl(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: `
+  - {name: hold, path: /hold}
+  - {name: again, path: /again, on_unknown_outcome: at-least-once}
+  - {name: resend, path: /resend, on_unknown_outcome: resend}
+  - {name: released, path: /released, release_statuses: [500]}
+  - {name: unknown, path: /unknown, unknown_statuses: [500], on_unknown_outcome: release}
+  - {name: none, path: /none, error_if: []}
+  - {name: own, path: /own, error_if: [{json: /failed}]}`})
+	for route, listed := range map[string]int{"hold": 2, "again": 2, "resend": 2, "released": 2, "unknown": 2, "none": 0, "own": 0} {
+		for _, body := range []string{graphQLCrash, jsonRPCCrash, graphQLDecline} {
+			up.SetHandler(harness.Text(200, body))
+			req := harness.Request{Target: "/" + route, Key: harness.NewKey(), Body: harness.Unique("order")}
+			first := p.Send(t, req).WantFresh(t, 200)
+			if string(first.Body) != body {
+				t.Errorf("%s: got %s, want %s", route, first.Body, body)
+			}
+			p.Send(t, req).WantReplayOf(t, first)
+			up.WantBodyExecutions(t, req.Body, 1)
+		}
+		if got := len(p.ListKeys(t, "failed=true&route="+route)); got != listed {
+			t.Errorf("%s: got %d failed keys, want %d", route, got, listed)
+		}
+	}
+}
+
+func TestProtocolErrorIsObserved(t *testing.T) {
+	t.Parallel()
+	_, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Text(200, jsonRPCCrash),
+		`  - {name: payments, path: /pay, mode: observe, on_unknown_outcome: at-least-once}`)
+	p.Send(t, harness.Request{Key: harness.NewKey()}).WantFresh(t, 200)
+	p.AwaitLog(t, `"would":"executed"`, `"error_if":true`)
+}

@@ -189,3 +189,42 @@ func TestMatchOfErrorIfStartsProbe(t *testing.T) {
 	s.Send(t, s.newPayment(harness.Text(200, `{"error": "the database is down"}`))).WantFresh(t, 200)
 	s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
 }
+
+var graphQLCrash = harness.Text(200, `{"data": null, "errors": [{"message": "down", "path": ["pay"]}]}`)
+
+func TestProtocolErrorStartsProbe(t *testing.T) {
+	t.Parallel()
+	s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
+	s.SetProbeHandler(serverError)
+	s.Send(t, s.newPayment(graphQLCrash)).WantFresh(t, 200)
+	s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
+}
+
+func TestVisitorsProtocolErrorsDelayNobody(t *testing.T) {
+	for name, settings := range map[string]string{"without health_path": "", "with health_path": healthPath} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := start(t, harness.Config{Routes: holdRoute, Upstream: settings})
+			// This takes long enough for new keys to arrive during each probe.
+			s.SetProbeHandler(func(http.ResponseWriter, *harness.UpstreamRequest) { time.Sleep(30 * time.Millisecond) })
+			for range 8 {
+				var visitor []harness.Pending
+				for range 25 {
+					visitor = append(visitor, s.SendAsync(s.newPayment(graphQLCrash)))
+				}
+				s.Send(t, s.newPayment()).WantFresh(t, 201)
+				for _, pending := range visitor {
+					pending.Wait(t).WantFresh(t, 200)
+				}
+				s.Send(t, s.newPayment()).WantFresh(t, 201)
+			}
+
+			s.AwaitMetrics(t, map[string]float64{`recorded_errors_total{route="payments"}`: 200})
+			if n := s.Waits(t, "upstream"); n > 0 { // a busy machine can cause waits in the backlog
+				t.Errorf("%v requests waited for the upstream, want none", n)
+			}
+			t.Logf("%v requests waited in the backlog", s.Waits(t, "backlog"))
+			s.wantLogged(t, "upstream is down", 0)
+		})
+	}
+}
