@@ -34,7 +34,11 @@ func TestGuardedGET(t *testing.T) {
 		"conditional":    {get + "If-None-Match: *\r\n", 200, 1},
 		"upgrade":        {get + "Connection: Upgrade\r\nUpgrade: websocket\r\n", 400, 1},
 		"no key":         {"GET /cb HTTP/1.1\r\nHost: x\r\nRange: bytes=0-1\r\n", 206, 2},
-		"HEAD":           {"HEAD /cb?id=1 HTTP/1.1\r\nHost: x\r\n", 200, 2},
+		"HEAD":           {"HEAD /cb?id=1 HTTP/1.1\r\nHost: x\r\n", 405, 1},
+		"HEAD, no key":   {"HEAD /cb HTTP/1.1\r\nHost: x\r\n", 200, 2},
+		"HEAD, bad key":  {"HEAD /cb?id=1&id=2 HTTP/1.1\r\nHost: x\r\n", 405, 1},
+		"HEAD, lenient":  {"HEAD /CB/?id=1 HTTP/1.1\r\nHost: x\r\n", 405, 1},
+		"HEAD override":  {"POST /cb?id=1 HTTP/1.1\r\nHost: x\r\nX-HTTP-Method-Override: HEAD\r\n", 400, 1},
 		"canonical host": {"GET /cb?id=1 HTTP/1.1\r\nHost: old\r\n", 301, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -59,6 +63,23 @@ func TestGuardedGET(t *testing.T) {
 				t.Errorf("got %d executions, want %d", got, tc.executions)
 			}
 		})
+	}
+}
+
+func TestHEADOnRouteThatRequiresIdentity(t *testing.T) {
+	t.Parallel()
+	var executed atomic.Int64
+	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) { executed.Add(1) }),
+		ruleFor("/cb", guardsGET, func(r *policy.Rule) {
+			r.MissingHeader, r.IdentityHeader = policy.MissingDerive, "X-Account"
+		})))
+	for target, want := range map[string]int{"/cb": 200, "/cb?id=1": 405} {
+		if got := f.statusOf("HEAD " + target + " HTTP/1.1\r\nHost: x\r\n\r\n"); got != want {
+			t.Errorf("%s: got status %d, want %d", target, got, want)
+		}
+	}
+	if got := executed.Load(); got != 1 {
+		t.Errorf("got %d executions, want only that of the request without a key", got)
 	}
 }
 

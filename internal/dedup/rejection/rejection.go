@@ -18,6 +18,7 @@ const (
 	MissingKey          Reason = "missing_key"
 	InvalidKey          Reason = "invalid_key"
 	BadRequest          Reason = "bad_request"
+	MethodNotAllowed    Reason = "method_not_allowed"
 	MissingIdentity     Reason = "missing_identity"
 	InvalidIdentity     Reason = "invalid_identity"
 	InvalidToken        Reason = "invalid_token"
@@ -44,7 +45,7 @@ const (
 func Reasons() []Reason {
 	return []Reason{
 		MissingKey, InvalidKey, BadRequest, InvalidToken, IdentityUnavailable,
-		MissingIdentity, InvalidIdentity,
+		MissingIdentity, InvalidIdentity, MethodNotAllowed,
 		RequestTooLarge, RequestTimeout, Overloaded, NestedProxy, InProgress, OutcomeUnknown, KeyReuse,
 		ReplayScope, ResponseNotStored, ReplayAuth, TooManyKeys, RecordUnreadable, StoreUnavailable,
 		UpstreamUnreachable, UpstreamTimeout, UpstreamFailed,

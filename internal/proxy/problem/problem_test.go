@@ -70,7 +70,7 @@ func TestRetryAfter(t *testing.T) {
 func statuses() map[rejection.Reason]int {
 	return map[rejection.Reason]int{
 		"missing_key": 400, "invalid_key": 400, "bad_request": 400, "missing_identity": 400, "invalid_identity": 400,
-		"invalid_token": 401, "identity_unavailable": 503,
+		"invalid_token": 401, "identity_unavailable": 503, "method_not_allowed": 405,
 		"request_too_large": 413, "request_timeout": 408,
 		"nested_proxy": 421, "in_progress": 409, "outcome_unknown": 409, "key_reuse": 422, "replay_scope": 409, "response_not_stored": 409,
 		"too_many_keys": 429, "record_unreadable": 503, "replay_auth_unavailable": 503, "overloaded": 503, "store_unavailable": 503,
