@@ -1,0 +1,187 @@
+// Package semisync adds semi-synchronous replication to a server that replicates asynchronously.
+//
+// A change waits for the replicas that keep up with their master. If one of them falls behind,
+// changes wait for it for up to Patience, and then continue without it until it has caught up. A
+// missing replica therefore delays requests once, and fails none.
+//
+// The wait matters in a planned failover. The promoted replica stops acknowledging, while the old
+// master goes on accepting changes that it will lose. One acknowledgment would not be enough,
+// because the other replicas follow the old master for a moment longer.
+//
+// The package does no I/O. A store describes each write as a [Change], and passes it to [Await].
+package semisync
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// MaxLag is the time in which a replica must acknowledge a change to count as keeping up. It
+	// is the most that a distant replica can add to each change.
+	MaxLag = 100 * time.Millisecond
+	// Patience is how long changes wait for a replica that has fallen behind. It outlasts a planned
+	// failover, which Sentinel announces after about a second, and is shorter than the default
+	// outage_timeout.
+	Patience = 3 * time.Second
+	// restartTime is how long a replica may take to come back in a rolling update, which then fails
+	// over immediately. For this long, trials run without a pause, even on an idle instance.
+	restartTime = 10 * time.Minute
+	// trialPause is the time between two trials at other times.
+	trialPause = 5 * time.Second
+)
+
+// A Master tracks which of a server's replicas keep up. The zero value has no replicas. It is safe
+// for concurrent use.
+type Master struct {
+	// OnChange, if set before the first call, is called after the result of Behind has changed.
+	OnChange func()
+
+	mu           sync.Mutex
+	runID        string
+	known        int       // replicas that are online, or have been recently
+	awaited      int       // those that keep up, so that changes wait for them
+	acknowledged bool      // some replica has acknowledged a change
+	skipped      bool      // the latest wait ended at its deadline
+	stalledAt    time.Time // zero unless an awaited replica is behind
+	droppedAt    time.Time // when Behind last rose
+	inTrial      bool
+	nextTrial    time.Time
+}
+
+// A Status is what a master reports about its replication.
+type Status struct {
+	RunID    string // identifies the server's process
+	Replicas int    // the number that are online
+	// HadReplica reports that a replica has connected recently, even if none is online.
+	HadReplica bool
+	// Promoted reports that the server has taken over from a master that the caller has used.
+	Promoted bool
+}
+
+// Observe records the master's status.
+//
+// A replica that a running master gains is awaited only after a trial, because it may be a backup
+// tool. The replicas of a master that is seen for the first time are awaited immediately, and so is
+// one that is offline, because it may just have been promoted. The exception is a master that has
+// just taken over: its failover is already complete.
+func (m *Master) Observe(s Status) {
+	defer m.update()()
+	isNew := s.RunID != m.runID
+	m.runID = s.RunID
+	switch {
+	case isNew && s.Promoted:
+		m.known = max(m.known, 1)
+		m.awaited = s.Replicas
+		m.stalledAt = time.Time{}
+	case isNew && s.HadReplica:
+		m.awaited = max(m.awaited, s.Replicas, 1)
+	case !isNew && !m.acknowledged && !s.HadReplica: // the only replica was a backup tool
+		m.known = 0
+		m.awaited = 0
+	case time.Since(m.droppedAt) >= restartTime: // the others have been removed
+		m.known = min(m.known, 1)
+	}
+	m.known = max(m.known, m.awaited, s.Replicas)
+}
+
+// Awaited returns the number of replicas that a change must wait for.
+func (m *Master) Awaited() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.awaited
+}
+
+// Behind returns the number of replicas that may lack accepted changes.
+func (m *Master) Behind() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.behind()
+}
+
+func (m *Master) behind() int {
+	if m.skipped {
+		return max(m.known-m.awaited, 1)
+	}
+	return m.known - m.awaited
+}
+
+// BeginTrial reports whether a replica is behind and a trial is due. The caller must then call Try
+// in the background. A store calls BeginTrial after each change.
+func (m *Master) BeginTrial() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.awaited == m.known || m.inTrial || time.Now().Before(m.nextTrial) {
+		return false
+	}
+	m.inTrial = true
+	return true
+}
+
+// Try finds out whether the replicas have caught up, and keeps trying while one is expected back.
+// Its argument is like Change.Ask.
+func (m *Master) Try(ask func(replicas int) Answer) {
+	for {
+		m.mu.Lock()
+		known := m.known
+		m.mu.Unlock()
+
+		answer := ask(known)
+		m.record(answer)
+		if m.endTrial(answer) {
+			return
+		}
+		time.Sleep(MaxLag)
+	}
+}
+
+// endTrial ends the trial unless it should be repeated, and reports whether it did.
+func (m *Master) endTrial(a Answer) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	hopeless := a.Refused || time.Since(m.droppedAt) >= restartTime
+	if hopeless {
+		m.nextTrial = time.Now().Add(trialPause)
+	}
+	m.inTrial = m.awaited < m.known && !hopeless
+	return !m.inTrial
+}
+
+// record notes how many replicas have acknowledged a change.
+func (m *Master) record(a Answer) {
+	defer m.update()()
+	m.known = max(m.known, a.Replicas)
+	m.acknowledged = m.acknowledged || a.Replicas > 0
+	if m.stalledAt.IsZero() {
+		m.stalledAt = time.Now()
+	}
+
+	givesUp := a.Refused || time.Since(m.stalledAt) >= Patience
+	if a.Replicas >= m.awaited || givesUp {
+		m.awaited = a.Replicas
+		m.skipped = false
+		m.stalledAt = time.Time{}
+	}
+}
+
+// skip notes that a change is accepted although an awaited replica has not acknowledged it.
+func (m *Master) skip() {
+	defer m.update()()
+	m.skipped = true
+}
+
+// update locks m. The returned function unlocks it, and calls OnChange if necessary.
+func (m *Master) update() (done func()) {
+	m.mu.Lock()
+	before := m.behind()
+	return func() {
+		after := m.behind()
+		if after > before {
+			m.droppedAt = time.Now()
+		}
+		m.mu.Unlock()
+		if after != before && m.OnChange != nil {
+			m.OnChange()
+		}
+	}
+}
