@@ -18,7 +18,6 @@ store:
   key_prefix: "tenants:production:"
   redis:
     url_file: ${REDIS_URL_FILE:-/run/secrets/redis-url}
-    require_noeviction: true
 
 defaults:
   # The gateway derives this header from the host name. Requests without it are rejected.

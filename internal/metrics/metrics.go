@@ -16,7 +16,7 @@ import (
 // concurrent use, and recording an event takes tens of nanoseconds.
 type Metrics struct {
 	Buffered, MaxBuffered, ClientMemory, MaxClientMemory prometheus.Gauge
-	KeySettingsMismatches                                prometheus.Gauge
+	KeySettingsMismatches, ReplicasBehind                prometheus.Gauge
 	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
 	RecordSizes                                          prometheus.Observer
@@ -64,6 +64,8 @@ func New(version string) *Metrics {
 			"Times that this instance found a shared store empty or older than it had been. Every running instance counts the same loss, so aggregate with max."),
 		unacknowledgedLoss: f.gauge("store_data_loss_unacknowledged",
 			"Whether the shared store has lost data and no operator has acknowledged the loss (1) or not (0)."),
+		ReplicasBehind: f.gauge("store_replicas_behind",
+			"Redis replicas that the proxy no longer waits for, because they are down or slow. Always 0 if wait_replicas is set."),
 		KeySettingsMismatches: f.gauge("key_settings_mismatches",
 			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive."),
 		FileReloadFailures: f.counter("file_reload_failures_total",

@@ -55,6 +55,7 @@ func entries() [][2]string {
 		{"store_evicted_keys_total", "Set the Redis `maxmemory-policy` to `noeviction`."},
 		{"store_data_loss_unacknowledged", "[Follow the runbook](../operations/troubleshooting.md#the-store-lost-data)."},
 		{"store_data_loss_total"},
+		{"store_replicas_behind", "A [failover](../operations/stores.md#failover) to such a replica can forget keys."},
 		{"key_settings_mismatches", "The log names the route and the setting."},
 		{"record_size_bytes"},
 		{"# Limits and waiting"},

@@ -99,6 +99,8 @@ groups:
     expr: "max(idemproxy_key_settings_mismatches{namespace=~\".*\",job=~\".*\"})"
   - record: panel_25_5
     expr: "max(idemproxy_store_data_loss_unacknowledged{namespace=~\".*\",job=~\".*\"})"
+  - record: panel_25_6
+    expr: "max(idemproxy_store_replicas_behind{namespace=~\".*\",job=~\".*\"})"
   - record: panel_54_0
     expr: "max by (limit) (idemproxy_store_usage_ratio{namespace=~\".*\",job=~\".*\"})"
   - record: panel_26_0

@@ -41,7 +41,7 @@ func (s *Store) enableBatching(client redis.UniversalClient) {
 		// connections.
 		conns := client.Options().PoolSize
 		if s.waitReplicas > 0 {
-			conns /= 2 // the other half is for WAIT; see masterState.waits
+			conns /= 2 // the other half is for WAIT; see masterState.queries
 		}
 		large := min(max(conns/2, 1), budget.Current().LargeOperations())
 		h := &batchHook{client: client, large: make(chan struct{}, large)}

@@ -12,27 +12,29 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// client returns the current client, which changes if switchToCluster is called.
+// client returns the current client, which changes after a failover or a call of
+// switchToCluster.
 func (s *Store) client() redis.UniversalClient { return *s.current.Load() }
 
-// setClient makes a new client the current one.
+// setClient makes a new client the current one. The old client stays open until the operations that
+// use it have timed out. The caller must hold s.mu.
 func (s *Store) setClient(client redis.UniversalClient) {
 	s.enableBatching(client)
-	s.current.Store(&client)
+	if old := s.current.Swap(&client); old != nil {
+		time.AfterFunc(2*s.timeout.Duration, func() { _ = (*old).Close() })
+	}
 }
 
 // switchToCluster replaces the single-server client after the server turns out to be a Cluster
-// node. The old client stays open until the operations that use it have timed out.
+// node.
 func (s *Store) switchToCluster() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.newCluster == nil || s.closed {
 		return
 	}
-	single := s.client()
 	s.setClient(s.newCluster())
-	s.newCluster = nil
-	time.AfterFunc(2*s.timeout.Duration, func() { _ = single.Close() })
+	s.newCluster, s.newSingle = nil, nil
 }
 
 // soleMaster stands for the master's address in List cursors when the store does not use a Cluster.
@@ -49,6 +51,9 @@ func (s *Store) masterOf(ctx context.Context, id driver.ID) (*redis.Client, erro
 
 // Shard implements driver.Sharder.
 func (s *Store) Shard(id driver.ID) string {
+	if single, ok := s.client().(*redis.Client); ok {
+		return single.Options().Addr
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel() // use the cached slot map, and fail if there is none
 	master, err := s.masterOf(ctx, id)

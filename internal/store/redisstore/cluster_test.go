@@ -84,7 +84,7 @@ func TestCluster(t *testing.T) {
 	})
 	t.Run("a claim without replicas is rolled back", func(t *testing.T) {
 		waits := c
-		waits.WaitReplicas = 1
+		waits.WaitReplicas = new(1)
 		s := open(t, waits, prefix, 4*time.Second)
 		id := newID()
 		_, _, err := s.Swap(t.Context(), id, driver.Version{}, newClaim())

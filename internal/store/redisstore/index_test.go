@@ -141,7 +141,7 @@ func TestFailedUpdateDeletesIndex(t *testing.T) {
 	f := newIndexFixture(t)
 	f.wantRebuild()
 	unrestricted := f.Store
-	f.connect(withUser(t, f.server))
+	f.connect(withUser(t, f.server, "-sadd"))
 	f.claim(1)
 	f.Store = unrestricted
 	f.wantRebuild()
@@ -149,15 +149,14 @@ func TestFailedUpdateDeletesIndex(t *testing.T) {
 
 func TestRestrictedUserScans(t *testing.T) {
 	f := newIndexFixture(t)
-	commands := []any{"+info", "+sadd", "+srem", "+sismember", "+sscan"}
-	for missing := range commands {
-		f.connect(withUser(t, f.server, slices.Concat(commands[:missing], commands[missing+1:])...))
+	for _, missing := range []string{"-info", "-sadd", "-srem", "-sismember", "-sscan"} {
+		f.connect(withUser(t, f.server, missing))
 		f.wantClaims(true)
 		f.claim(1)
 		f.wantClaims(true)
 		wantNoIndex(t, f.Store, "the user lacks")
 	}
-	f.connect(withUser(t, f.server, commands...))
+	f.connect(withUser(t, f.server))
 	f.wantRebuild()
 }
 

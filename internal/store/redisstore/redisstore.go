@@ -19,7 +19,7 @@ import (
 )
 
 // Store is a driver.Store backed by Redis. Leases and TTLs use the clock of the server that holds
-// the entry. A failover can lose acknowledged writes that were not yet replicated; see
+// the entry. A failover can lose acknowledged writes that no replica was awaited for; see
 // Config.WaitReplicas.
 //
 // A context deadline ends a call immediately, but cancellation may take effect only after the
@@ -31,11 +31,13 @@ type Store struct {
 	timeout            batch.Timeout
 	discoveryTimeout   time.Duration // how long Check may take to find the masters
 	waitReplicas       int
+	semisync           bool // true if Config.WaitReplicas is not set
 	requireNoeviction  bool
 	declaredNoeviction bool // true if Config.EvictionPolicy is "noeviction"
 	observed           observations
 	states             sync.Map     // master address -> *masterState
 	connections        atomic.Int64 // number of connections opened so far
+	behind             replicaReport
 
 	indexKey string
 	// why the server can't have an index, or ""; nil until that is known
@@ -46,6 +48,8 @@ type Store struct {
 	closed bool
 	// creates a Cluster client; nil once the topology is known
 	newCluster func() *redis.ClusterClient
+	// creates a client for a single master; nil for a Cluster
+	newSingle func() *redis.Client
 }
 
 // Open returns a Store that prepends keyPrefix to every ID and applies the timeout to each
@@ -55,7 +59,7 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
 		swap: newScript(luaSwap), get: newScript(luaGet),
 		keyPrefix: keyPrefix, indexKey: keyPrefix + string(indexID), timeout: batch.Timeout{Duration: timeout},
-		waitReplicas: c.WaitReplicas, requireNoeviction: c.RequireNoeviction,
+		waitReplicas: *cmp.Or(c.WaitReplicas, new(0)), semisync: c.WaitReplicas == nil, requireNoeviction: c.RequireNoeviction,
 		declaredNoeviction: c.EvictionPolicy == noeviction, observed: observations{masters: map[string]masterInfo{}},
 	}
 	s.discoveryTimeout = 2 * timeout
@@ -65,19 +69,34 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	}
 	s.mu.Lock() // the client starts connecting immediately and may call switchToCluster
 	defer s.mu.Unlock()
-	client, newCluster, err := newClient(c, timeout, &s.connections, s.switchToCluster)
+	var err error
+	s.newSingle, s.newCluster, err = newClients(c, timeout, &s.connections, s.switchToCluster)
 	if err != nil {
 		return nil, err
 	}
-	s.setClient(client)
-	s.newCluster = newCluster
+	if s.newSingle != nil {
+		s.setClient(s.newSingle())
+	} else {
+		s.setClient(s.newCluster())
+		s.newCluster = nil
+	}
 	return s, nil
 }
 
-// Swap implements driver.Store. If Config.WaitReplicas is set, a claim, record, or removal takes a
-// second round trip. Swap rejects new claims on a master that failed its configuration check, but
-// still allows all other changes.
+// Swap implements driver.Store. While the master has replicas, a claim, record, or removal takes a
+// second round trip, and may take up to semisync.Patience longer than the timeout. Swap rejects new
+// claims on a master that failed its configuration check, but still allows all other changes.
 func (s *Store) Swap(
+	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry,
+) (found driver.Entry, swapped bool, err error) {
+	if s.semisync && mustReplicate(id, expected, next) {
+		return s.swapSemisync(ctx, id, expected, next)
+	}
+	return s.swapOnce(ctx, id, expected, next)
+}
+
+// swapOnce is like Swap, but waits only for the replicas that wait_replicas requires.
+func (s *Store) swapOnce(
 	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry,
 ) (found driver.Entry, swapped bool, err error) {
 	ctx, cancel := s.timeout.Apply(ctx)
@@ -131,9 +150,11 @@ func (s *Store) conflict(
 		return found, false, err
 	case found.State == driver.Free && expected == (driver.Version{}):
 		// The conflicting entry has expired since the script ran. The ID is now free, so try again.
-		return s.Swap(ctx, id, expected, next)
+		return s.swapOnce(ctx, id, expected, next)
+	case isRelease(expected, next):
+		return found, false, s.confirm(ctx, id, expected, next)
 	}
-	return found, false, s.confirmConflict(ctx, id, expected, next)
+	return found, false, nil
 }
 
 // Get implements driver.Store.

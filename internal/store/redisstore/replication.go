@@ -5,18 +5,37 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"idemproxy/internal/store/driver"
 )
 
-// With wait_replicas, Swap reports that an operation's entry was claimed, recorded, or removed only
-// after the replicas have the change. Until then, the caller gets an error and retries, which
-// repeats the change on the new master if there was a failover.
+// With wait_replicas, Swap reports a change only after that many replicas have it. Until then, the
+// caller gets an error and retries, which repeats the change on the new master if there was a
+// failover. For the default, which never fails for lack of a replica, see semisync.go.
+
+// mustReplicate reports whether a Swap waits for replicas: it claims, records, or removes an
+// operation's entry, or it writes a marker.
 //
 // Renewals and unknown outcomes don't wait, because losing them leaves a claim that becomes an
-// unknown outcome anyway. Neither do reads, or changes to internal entries other than claims and
-// markers. Replays and running requests therefore keep working while the replicas are unreachable.
+// unknown outcome anyway. Neither do reads, or changes to other internal entries. Replays and
+// running requests therefore keep working while the replicas are unreachable.
+func mustReplicate(id driver.ID, expected driver.Version, next driver.Entry) bool {
+	if !driver.IsListed(id) {
+		return isMarker(id)
+	}
+	return isNewClaim(expected, next) || next.IsDelete() || writtenVersion(expected, next).State == driver.Recorded
+}
+
+func isMarker(id driver.ID) bool { return strings.HasPrefix(string(id), driver.MarkerPrefix) }
+
+// isRelease reports whether a Swap frees a claim's key.
+//
+// Even the conflict that ends a release must be replicated. A retry may have claimed the key after
+// an earlier, unconfirmed attempt to release it. If a failover lost both changes after the holder
+// had given up, the released claim would be back for good.
+func isRelease(expected driver.Version, next driver.Entry) bool {
+	return expected.State == driver.Claimed && next.IsDelete()
+}
 
 // probeReplicas runs before a claim is written to a free ID. Unless the latest WAIT succeeded, it
 // first checks that the replicas respond. Otherwise, each request during an outage of the replicas
@@ -36,41 +55,26 @@ func (s *Store) probeReplicas(ctx context.Context, id driver.ID) (driver.Entry, 
 
 // confirm checks that Redis will not lose a change that was just written.
 func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
-	written := writtenVersion(expected, next)
-	switch {
-	case isNewClaim(expected, next):
-		return s.confirmClaim(ctx, id, expected, written)
-	case s.waitReplicas > 0 && strings.HasPrefix(string(id), driver.MarkerPrefix):
-		if err := s.confirmVersion(ctx, id, written); err != nil {
-			return fmt.Errorf("%w: %w", driver.ErrNotReplicated, err)
-		}
-	case s.waitReplicas == 0 || !driver.IsListed(id):
-		return nil
-	case next.IsDelete():
-		return s.confirmRemoval(ctx, id, expected)
-	case written.State == driver.Recorded:
-		return s.confirmVersion(ctx, id, written)
+	if isNewClaim(expected, next) {
+		return s.confirmClaim(ctx, id, expected, next)
 	}
-	return nil
-}
-
-// confirmConflict checks that Redis will not lose the conflict that ended a release. A retry may
-// have claimed the key after an earlier, unconfirmed attempt to release it. If a failover lost both
-// changes after the holder had given up, the released claim would be back for good.
-func (s *Store) confirmConflict(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
-	if expected.State != driver.Claimed || !next.IsDelete() {
+	if s.waitReplicas == 0 || !mustReplicate(id, expected, next) {
 		return nil
 	}
-	return s.confirm(ctx, id, expected, next)
+	err := s.confirmChange(ctx, id, expected, next)
+	if err != nil && isMarker(id) {
+		return fmt.Errorf("%w: %w", driver.ErrNotReplicated, err)
+	}
+	return err
 }
 
 // confirmClaim checks that a new claim is stored on a safely configured master and on enough
 // replicas. If either check fails, confirmClaim rolls back the claim and returns an error. The
 // error wraps driver.ErrNotApplied only if the claim can't come back.
-func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim driver.Version) error {
+func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected driver.Version, claim driver.Entry) error {
 	err := s.verifyMaster(ctx, id)
 	if err == nil && s.waitReplicas > 0 {
-		err = s.confirmVersion(ctx, id, claim)
+		err = s.confirmChange(ctx, id, expected, claim)
 	}
 	if err == nil {
 		return nil
@@ -84,7 +88,7 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 		// claim's token.
 		rollback.State = driver.Unknown
 	}
-	swap, rollbackErr := s.newSwap(id, claim, rollback)
+	swap, rollbackErr := s.newSwap(id, writtenVersion(expected, claim), rollback)
 	if rollbackErr == nil {
 		_, rollbackErr = s.run(ctx, swap)
 	}
@@ -104,61 +108,31 @@ func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected, claim 
 
 var errChangeLost = errors.New("the change was lost before it was replicated")
 
-// confirmVersion checks that the replicas have the written version of an entry.
-func (s *Store) confirmVersion(ctx context.Context, id driver.ID, written driver.Version) error {
+// confirmChange checks that the replicas have the result of a Swap.
+func (s *Store) confirmChange(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
 	version, err := s.replicatedVersion(ctx, id)
-	if err == nil && version != encodeVersion(written) {
+	if err == nil && !hasChange(version, expected, next) {
 		return errChangeLost
 	}
 	return err
 }
 
-// confirmRemoval checks that the replicas no longer have the removed version of an entry. Another
-// request may have claimed the ID in the meantime.
-func (s *Store) confirmRemoval(ctx context.Context, id driver.ID, removed driver.Version) error {
-	version, err := s.replicatedVersion(ctx, id)
-	if err != nil || version == "" {
-		return err
-	}
-	expiredClaim := driver.Version{Token: removed.Token, State: driver.Claimed}
-	isExpiredClaim := removed.State == driver.Unknown && version == encodeVersion(expiredClaim)
-	if version == encodeVersion(removed) || isExpiredClaim {
-		return errChangeLost
-	}
-	return nil
-}
-
 // replicatedVersion returns the encoded version of an entry once enough replicas have acknowledged
-// it, waiting up to half of the timeout. WAIT covers only the writes made on its own connection, so
-// the pipeline first performs a no-op write to the entry.
+// it, waiting up to half of the timeout.
 func (s *Store) replicatedVersion(ctx context.Context, id driver.ID) (version string, err error) {
 	master, err := s.masterOf(ctx, id)
 	if err != nil {
 		return "", err
 	}
-	m := s.stateOf(master)
-	select {
-	case m.waits <- struct{}{}:
-		defer func() { <-m.waits }()
-	case <-time.After(s.timeout.Duration / 2):
-		return "", errors.New("wait for replicas: too many connections are waiting for replicas (limit: half of pool_size)")
-	case <-ctx.Done():
-		return "", fmt.Errorf("wait for replicas: %w", ctx.Err())
-	}
-
-	pipe := master.Pipeline()
-	touch := pipe.Eval(ctx, luaTouch, []string{s.key(id)})
-	wait := pipe.Do(ctx, "wait", s.waitReplicas, driver.Millis(s.timeout.Duration/2))
-	_, err = pipe.Exec(ctx)
-	n, _ := wait.Int()
-	m.replicated.Store(err == nil && n >= s.waitReplicas)
+	reply, err := s.askReplicas(ctx, id, s.waitReplicas)
+	s.stateOf(master).replicated.Store(reply.replicas >= s.waitReplicas)
 	switch {
-	case touch.Err() == nil && serverReply(wait.Err()) != "":
-		return "", fmt.Errorf("the server rejected the WAIT command, which wait_replicas needs for every claim; allow the command or remove wait_replicas: %w", wait.Err())
 	case err != nil:
-		return "", fmt.Errorf("wait for replicas: %w", err)
-	case n < s.waitReplicas:
-		return "", fmt.Errorf("only %d of %d replicas acknowledged the entry", n, s.waitReplicas)
+		return "", err
+	case reply.refusal != nil:
+		return "", fmt.Errorf("the server rejected the WAIT command, which wait_replicas needs for every claim; allow the command or remove wait_replicas: %w", reply.refusal)
+	case reply.replicas < s.waitReplicas:
+		return "", fmt.Errorf("only %d of %d replicas acknowledged the entry", reply.replicas, s.waitReplicas)
 	}
-	return touch.Text()
+	return reply.version, nil
 }

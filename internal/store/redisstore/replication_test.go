@@ -46,7 +46,7 @@ func TestClaimWaitsForReplicas(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
 	waits := configFor(master.Addr())
-	waits.WaitReplicas = 1
+	waits.WaitReplicas = new(1)
 	s := open(t, waits, prefix, 5*time.Second)
 	plain := open(t, configFor(master.Addr()), prefix, longTimeout)
 	id, c := newID(), newClaim()
@@ -109,7 +109,7 @@ func TestChangesThatWaitForReplicas(t *testing.T) {
 			if tt.stored.State != driver.Free {
 				mustSwap(t, open(t, config, prefix, longTimeout), id, driver.Version{}, tt.stored)
 			}
-			config.WaitReplicas = 1
+			config.WaitReplicas = new(1)
 			s := open(t, config, prefix, 4*time.Second)
 			_, _, err := s.Swap(t.Context(), id, tt.expected, tt.next)
 			if !tt.waits {
@@ -130,7 +130,7 @@ func TestReleaseIsConfirmedAtMaxmemory(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
 	config := configFor(master.Addr())
-	config.WaitReplicas = 1
+	config.WaitReplicas = new(1)
 	s := open(t, config, prefix, longTimeout)
 	id, c := newID(), newClaim()
 	mustSwap(t, s, id, driver.Version{}, c)
@@ -145,8 +145,8 @@ func TestReleaseIsConfirmedAtMaxmemory(t *testing.T) {
 func TestFailedClaimRollback(t *testing.T) {
 	t.Parallel()
 	master, replica := startPair(t)
-	c := withUser(t, master, "-del", "+wait")
-	c.WaitReplicas = 1
+	c := withUser(t, master, "-del")
+	c.WaitReplicas = new(1)
 	s := open(t, c, prefix, 5*time.Second)
 	mustSwap(t, s, newID(), driver.Version{}, newClaim())
 	replica.Kill()
@@ -166,7 +166,7 @@ func TestSentinelFailover(t *testing.T) {
 		replicas, _ := sentinel.Client().Do(t.Context(), "sentinel", "replicas", "mymaster").Slice()
 		return len(replicas) == 1
 	})
-	s := open(t, redisstore.Config{Addresses: []string{sentinel.Addr()}, MasterName: "mymaster", WaitReplicas: 1}, prefix, 5*time.Second)
+	s := open(t, redisstore.Config{Addresses: []string{sentinel.Addr()}, MasterName: "mymaster", WaitReplicas: new(1)}, prefix, 5*time.Second)
 	id, c := newID(), newClaim()
 	mustSwap(t, s, id, driver.Version{}, c)
 	master.Kill()

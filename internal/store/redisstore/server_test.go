@@ -105,7 +105,7 @@ func TestForeignKeys(t *testing.T) {
 
 func TestCheck(t *testing.T) {
 	server := testenv.StartRedis(t)
-	c := withUser(t, server, "+sadd", "+srem", "+sismember", "+sscan")
+	c := withUser(t, server, "-info")
 	strict, declared := c, c
 	strict.RequireNoeviction = true
 	declared.RequireNoeviction, declared.EvictionPolicy = true, "noeviction"
@@ -138,7 +138,9 @@ func TestCheck(t *testing.T) {
 	set("maxmemory-policy", "noeviction")
 	set("replica-read-only", "no")
 	must(t, server.Client().SlaveOf(t.Context(), "127.0.0.1", "1").Err())
-	check("a replica that accepts writes", []string{"a replica that accepts writes"}, true, true)
+	if _, err := open(t, c, prefix, longTimeout).Check(t.Context()); !errors.Is(err, driver.ErrUnsafe) {
+		t.Errorf("a replica that accepts writes: got error %v, want %v", err, driver.ErrUnsafe)
+	}
 }
 
 // The store works without the administrative commands that managed services often disable.

@@ -105,7 +105,7 @@ func TestRedisMinReplicasToWrite(t *testing.T) {
 func TestEvictionPolicyLogsWarning(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "volatile-ttl")
-	_, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
+	_, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "require_noeviction: false"), harness.RawCreated, harness.PaymentsRoute)
 	p.AwaitLog(t, `"level":"warn"`, "Redis may evict claims", "volatile-ttl")
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201) // the proxy still serves requests
 
@@ -116,50 +116,77 @@ func TestEvictionPolicyLogsWarning(t *testing.T) {
 	}
 }
 
-// TestRequireNoeviction verifies that with require_noeviction, the proxy fails to start if Redis
-// may evict keys, and reports an outage if eviction is enabled later.
+// wantRefusal checks that the proxy refuses to start on s, with an error that has the given words,
+// and that validate --check-store agrees.
+func wantRefusal(t *testing.T, s harness.Store, words ...string) {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
+	cfg := harness.Config{Store: s, UpstreamURL: "http://" + testenv.FreeAddr(), Routes: harness.PaymentsRoute}
+	harness.WriteFile(t, file, cfg.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
+	for want, command := range map[int][]string{1: {"serve"}, 2: {"validate", "--check-store"}} {
+		exit, _, stderr := harness.Run(t, append(command, "--config", file)...)
+		for _, word := range words {
+			if exit != want || !strings.Contains(stderr, word) {
+				t.Errorf("%s: got exit status %d, want %d and an error with %q:\n%s", command, exit, want, word, stderr)
+			}
+		}
+	}
+}
+
+// The proxy fails to start if Redis may evict keys, and reports an outage if eviction is enabled
+// later.
 func TestRequireNoeviction(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
-	up := harness.NewRawUpstream(t, harness.RawCreated)
-	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "require_noeviction: true")
-	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	harness.WriteFile(t, file, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute}.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
-	exit, _, stderr := harness.Run(t, "serve", "--config", file)
-	if exit != 1 || !strings.Contains(stderr, "allkeys-lru") || !strings.Contains(stderr, "require_noeviction") {
-		t.Errorf("got exit status %d, want 1 and an error that names the policy and the setting:\n%s", exit, stderr)
-	}
+	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout)
+	wantRefusal(t, s, "allkeys-lru", "require_noeviction: false")
 	server.Do("config", "set", "maxmemory-policy", "noeviction")
-	p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
+	_, p := harness.StartWithRawUpstream(t, s, harness.RawCreated, harness.PaymentsRoute)
 	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
 
 	server.Do("config", "set", "maxmemory-policy", "allkeys-lru")
 	p.AwaitStoreOutage()
 }
 
-// TestEvictionPolicyIsUnreadable covers a Redis user that lacks permission to run INFO. The proxy
-// logs a warning and, with require_noeviction, doesn't become ready.
+// A Redis user without INFO keeps the proxy from starting, and each remedy in the error works.
 func TestEvictionPolicyIsUnreadable(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
-	up := harness.NewRawUpstream(t, harness.RawCreated)
 	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout)
 	server.Do("acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~"+s.Prefix+"*",
 		"+get", "+set", "+getrange", "+strlen", "+pttl", "+pexpire", "+del", "+evalsha", "+eval")
 	storeWith := func(more ...string) harness.Store {
 		return s.Via(server.Addr(), harness.StoreTimeout, append(more, "username: sidecar", "password: correct-horse-battery")...)
 	}
-	p := harness.Start(t, harness.Config{Store: storeWith(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute})
-	p.AwaitLog(t, `"level":"warn"`, "does not report its maxmemory-policy", "NOPERM")
-	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
-	p.AddSecrets("correct-horse-battery")
-
-	strict := harness.Start(t, harness.Config{Store: storeWith("require_noeviction: true"), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true})
-	strict.AwaitLog(t, `"level":"warn"`, "could not be verified", "maxmemory-policy", "NOPERM")
-	strict.Send(t, harness.Request{Key: harness.NewKey()}).WantRejected(t, 503, "store_unavailable")
-	if ready := strict.Probe("/readyz"); ready != 503 {
-		t.Errorf("/readyz = %d with an unknown eviction policy, want 503", ready)
+	wantService := func(more ...string) {
+		_, p := harness.StartWithRawUpstream(t, storeWith(more...), harness.RawCreated, harness.PaymentsRoute)
+		p.AddSecrets("correct-horse-battery")
+		p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
 	}
+
+	wantRefusal(t, storeWith(), "NOPERM", "+info", "eviction_policy: noeviction", "require_noeviction: false")
+	wantService("eviction_policy: noeviction")
+	wantService("require_noeviction: false")
 	server.Do("acl", "setuser", "sidecar", "+info")
-	strict.AwaitReady()
+	wantService()
+}
+
+// A password that Redis doesn't know yet, as during a rotation, says nothing about eviction.
+func TestRejectedPasswordDoesNotStopStart(t *testing.T) {
+	t.Parallel()
+	server, up := testenv.StartRedis(t), harness.NewUpstream(t, harness.Created)
+	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "username: sidecar", "password: correct-horse-battery")
+	p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: true})
+	p.AwaitLog(t, "store unavailable", "WRONGPASS")
+	server.Do("acl", "setuser", "sidecar", "on", ">correct-horse-battery", "~*", "+@all")
+	p.AwaitReady()
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey()}, 201)
+}
+
+// The replica's next synchronization would delete every key.
+func TestWritableReplicaIsRefused(t *testing.T) {
+	t.Parallel()
+	replica := harness.StartRedisReplica(t, testenv.StartRedis(t))
+	replica.Do("config", "set", "replica-read-only", "no")
+	wantRefusal(t, harness.RedisStoreAt(replica.Addr(), harness.StoreTimeout), "a replica that accepts writes")
 }

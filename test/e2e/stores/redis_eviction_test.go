@@ -21,7 +21,7 @@ func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
 			if downAtStartup {
 				server.Kill()
 			}
-			s := harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true")
+			s := harness.RedisStoreAt(server.Addr(), 30*time.Second)
 			p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, SkipReadyWait: downAtStartup})
 			server.Kill()
 			server.Restart("--maxmemory-policy", "allkeys-lru")
@@ -49,7 +49,7 @@ func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
 func TestEvictionIsEnabledAtRuntime(t *testing.T) {
 	t.Parallel()
 	server, g := testenv.StartRedis(t), harness.NewGate(t)
-	s := harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true")
+	s := harness.RedisStoreAt(server.Addr(), 30*time.Second)
 	up, p := harness.StartWithUpstream(t, s, harness.Created, "  - {name: pay, path: /pay, lease: 6s, in_flight: reject}")
 	done, slow, rejected := harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}
 	first := p.Send(t, done).WantFresh(t, 201)
@@ -79,7 +79,7 @@ func TestEvictionIsEnabledAtRuntime(t *testing.T) {
 func TestNoevictionAddsNoRoundTrip(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t)
-	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), 30*time.Second, "require_noeviction: true"), harness.Created, harness.PaymentsRoute)
+	_, p := harness.StartWithUpstream(t, harness.RedisStoreAt(server.Addr(), 30*time.Second), harness.Created, harness.PaymentsRoute)
 	client := server.Client()
 	// Retry, because the periodic health check also runs INFO and may overlap with the claims.
 	harness.Eventually(t, "claims run without an INFO command", func() bool {

@@ -3,7 +3,6 @@ package stores
 import (
 	"bytes"
 	"net"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -91,15 +90,16 @@ func replaceInReplies(t *testing.T, old, replacement string) func(request, reply
 
 // TestEvictionWithHiddenPolicy simulates Redis Cloud, which evicts by default but doesn't report
 // its policy. A request whose key was evicted is executed again, but the proxy reports the
-// eviction. With require_noeviction, it also rejects new keys.
+// eviction. Unless require_noeviction is false, it also rejects new keys.
 func TestEvictionWithHiddenPolicy(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "volatile-lru")
 	addr := startRewritingRelay(t, server.Addr(), replaceInReplies(t, "maxmemory_policy", "maxmemory_secret"))
-	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(addr, harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
-	p.AwaitLog(t, `"level":"warn"`, "does not report its maxmemory-policy", "store.redis.eviction_policy")
+	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(addr, harness.StoreTimeout, "require_noeviction: false"), harness.RawCreated, harness.PaymentsRoute)
+	p.AwaitLog(t, `"level":"warn"`, "does not report its maxmemory-policy", "eviction_policy: noeviction")
+	wantRefusal(t, harness.RedisStoreAt(addr, harness.StoreTimeout), "missing from INFO", "eviction_policy: noeviction")
 	strict := harness.Start(t, harness.Config{
-		Store:       harness.RedisStoreAt(addr, harness.StoreTimeout, "require_noeviction: true, eviction_policy: noeviction"),
+		Store:       harness.RedisStoreAt(addr, harness.StoreTimeout, "eviction_policy: noeviction"),
 		UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
 	})
 	if log := strict.Log.String(); strings.Contains(log, "maxmemory-policy") {
@@ -126,12 +126,7 @@ func TestEvictionWithHiddenPolicy(t *testing.T) {
 func TestActiveReplicaFailsStartup(t *testing.T) {
 	t.Parallel()
 	addr := startRewritingRelay(t, testenv.StartRedis(t).Addr(), replaceInReplies(t, "role:master\r\nconnected_slaves:0", "role:active-replica\r\nx:00000000"))
-	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
-	harness.WriteFile(t, file, harness.Config{Store: harness.RedisStoreAt(addr, harness.StoreTimeout), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute}.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
-	exit, _, stderr := harness.Run(t, "serve", "--config", file)
-	if exit != 1 || !strings.Contains(stderr, "active-replica") {
-		t.Errorf("got exit status %d, want 1 and an error that mentions active-replica:\n%s", exit, stderr)
-	}
+	wantRefusal(t, harness.RedisStoreAt(addr, harness.StoreTimeout), "active-replica")
 }
 
 // TestWaitReplicasWithoutWait covers servers that don't support the WAIT command, such as Redis
@@ -157,7 +152,7 @@ func TestReadinessDetectsMissingRedisPermissions(t *testing.T) {
 	server := testenv.StartRedis(t)
 	s := harness.RedisStoreAt(server.Addr(), harness.StoreTimeout)
 	permissions := []any{"+evalsha", "+eval", "+get", "+set", "+strlen", "+pttl", "+pexpire", "+del"}
-	server.Do(append([]any{"acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~" + s.Prefix + "*"}, permissions...)...)
+	server.Do(append([]any{"acl", "setuser", "sidecar", "reset", "on", ">correct-horse-battery", "~" + s.Prefix + "*", "+info"}, permissions...)...)
 	s = s.Via(server.Addr(), harness.StoreTimeout, "username: sidecar", "password: correct-horse-battery")
 	up := harness.NewRawUpstream(t, harness.RawCreated)
 	p := harness.Start(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Admin: "ready_requires_store: true"})

@@ -144,7 +144,7 @@ func cachedResponse(t *testing.T, d harness.Pending) *harness.Response {
 func TestKeysLostByStoreAreExecutedAgain(t *testing.T) {
 	t.Parallel()
 	server := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru")
-	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout), harness.RawCreated, harness.PaymentsRoute)
+	up, p := harness.StartWithRawUpstream(t, harness.RedisStoreAt(server.Addr(), harness.StoreTimeout, "require_noeviction: false"), harness.RawCreated, harness.PaymentsRoute)
 	for name, lose := range map[string]func(){
 		"restarted without persistence": func() { server.Kill(); server.Restart() },
 		"evicted": func() {

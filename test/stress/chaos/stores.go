@@ -21,6 +21,8 @@ type storage struct {
 	flushes bool                  // an additional fault deletes all keys from Redis
 	setups  []setup               // one for each server
 	healthy func([]*server) error // health check for a multi-server store
+	// the store may lose a claim only while its instance reports a missing replica
+	reportsLosses bool
 	// anomalies that are expected with this store; they are counted but don't fail the run
 	allows []anomaly
 }
@@ -62,6 +64,7 @@ const onFile = `type: file, file: {path: "DIR/idemproxy.db"}`
 // The store sections of the configurations that use a server.
 const (
 	onRedis    = `type: redis, redis: {url: "redis://SERVER"}`
+	onEvicting = `type: redis, redis: {url: "redis://SERVER", require_noeviction: false}`
 	onSentinel = `type: redis, redis: {addresses: ["SERVER"], master_name: chaos`
 	onPostgres = `type: postgres, postgres: {url: "postgres://postgres@SERVER/postgres?sslmode=disable"}`
 )
@@ -98,7 +101,7 @@ func storages() []storage {
 		},
 		{
 			name: "redis-evicts-resend", description: "`redis-evicts` with resending routes only", only: resend,
-			section: onRedis, setups: one(evicting), forgets: true, allows: losesRecords,
+			section: onEvicting, setups: one(evicting), forgets: true, allows: losesRecords,
 		},
 		{
 			name: "redis-forgets-resend", description: "`redis-forgets` with resending routes only", only: resend,
@@ -122,10 +125,10 @@ func storages() []storage {
 		},
 		{
 			name: "redis-failover", description: "Redis with failover, no `wait_replicas`",
-			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, forgets: true, allows: losesClaims,
+			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, forgets: true, reportsLosses: true, allows: losesClaims,
 		},
 		{
-			name: "redis-evicts", description: "Redis with `allkeys-lru` that runs out of memory", section: onRedis,
+			name: "redis-evicts", description: "Redis with `allkeys-lru` that runs out of memory", section: onEvicting,
 			setups: one(evicting), forgets: true, allows: losesClaims,
 		},
 		{

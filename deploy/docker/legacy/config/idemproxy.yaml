@@ -13,7 +13,7 @@ upstream:
 store:
   type: redis
   key_prefix: "shop:production:"
-  redis: {url: "redis://idemproxy-redis:6379/0", require_noeviction: true}
+  redis: {url: "redis://idemproxy-redis:6379/0"}
 
 defaults:
   missing_header: derive

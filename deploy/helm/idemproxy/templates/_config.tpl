@@ -24,7 +24,7 @@
 {{- if pick $settings "url" "url_file" "addresses" "username" "password" "password_file" "wait_replicas" -}}
 {{- fail "redis.enabled: a Redis store without an address is the bundled one, which takes no credentials or wait_replicas in store.redis. Disable it to use your own store" -}}
 {{- end -}}
-{{- $_ := set $store "redis" (mergeOverwrite (dict "url" (include "idemproxy.redis.url" .) "password_file" "/etc/idemproxy/redis/redis-password" "require_noeviction" true) $settings) -}}
+{{- $_ := set $store "redis" (mergeOverwrite (dict "url" (include "idemproxy.redis.url" .) "password_file" "/etc/idemproxy/redis/redis-password") $settings) -}}
 {{- else if .Values.existingSecret -}}
 {{- $_ := set $store $type (set $settings "url_file" (printf "/etc/idemproxy/secrets/%s-url" $type)) -}}
 {{- end -}}

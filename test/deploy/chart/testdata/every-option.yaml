@@ -4,7 +4,7 @@ image: {repository: registry.example.com/idemproxy, digest: "sha256:0123456789ab
 imagePullSecrets: [{name: registry}]
 config:
   server: {listen: ":8443", drain_delay: 1m30s, shutdown_grace: 1500ms, tls: {cert_file: /tls/tls.crt, key_file: /tls/tls.key}}
-  store: {redis: {require_noeviction: true, wait_replicas: 1}, encryption: {keys: [{id: k1, key_file: /etc/idemproxy/secrets/k1}]}}
+  store: {redis: {wait_replicas: 1}, encryption: {keys: [{id: k1, key_file: /etc/idemproxy/secrets/k1}]}}
   control: {listen: ":9091", token_file: /etc/idemproxy/secrets/token}
   limits: {max_concurrent: 1000000}
 autoscaling: {enabled: true, metrics: [{type: Resource, resource: {name: memory, target: {type: Utilization, averageUtilization: 80}}}], behavior: {scaleDown: {stabilizationWindowSeconds: 300}}}

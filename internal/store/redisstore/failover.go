@@ -1,0 +1,127 @@
+package redisstore
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/semisync"
+)
+
+// lookInterval is the time between two searches for a new master. Each opens a connection.
+const lookInterval = 500 * time.Millisecond
+
+// lookForSuccessor checks in the background whether another server has replaced id's master, whose
+// replica has stopped acknowledging.
+//
+// The open connections can't show that. The old master may keep its role for ten seconds, and
+// Sentinel announces the switch only when it has reconfigured all replicas. A new connection
+// reaches the new master much sooner, through Sentinel or a managed endpoint.
+func (s *Store) lookForSuccessor(id driver.ID) {
+	state, ok := s.states.Load(s.Shard(id))
+	if !ok || !state.(*masterState).looking.CompareAndSwap(false, true) {
+		return
+	}
+	go func() {
+		defer time.AfterFunc(lookInterval, func() { state.(*masterState).looking.Store(false) })
+		ctx, cancel := context.WithTimeout(context.Background(), s.timeout.Duration)
+		defer cancel()
+
+		master := s.connectAgain()
+		if master != nil {
+			defer master.Close()
+		} else if master, _ = s.masterOf(ctx, id); master == nil { // a Cluster redirects by itself
+			return
+		}
+		_, _ = s.checkMaster(ctx, master) // the periodic check reports errors
+	}()
+}
+
+// connectAgain returns a new client for the single master, or nil for a Cluster.
+func (s *Store) connectAgain() *redis.Client {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.newSingle == nil || s.closed {
+		return nil
+	}
+	return s.newSingle()
+}
+
+// observeReplication passes a master's INFO output on to its semisync.Master. The caller must hold
+// s.observed.mu, and must not have recorded info yet.
+func (s *Store) observeReplication(master *redis.Client, info map[string]string) {
+	status := semisync.Status{RunID: info["run_id"], HadReplica: info["repl_backlog_active"] == "1"}
+	connected, _ := strconv.Atoi(info["connected_slaves"])
+	for i := range connected {
+		if strings.Contains(info["slave"+strconv.Itoa(i)], "state=online") {
+			status.Replicas++
+		}
+	}
+	status.HadReplica = status.HadReplica || status.Replicas > 0
+	for _, earlier := range s.observed.masters {
+		isPredecessor := earlier.replicationID != "" && earlier.replicationID == info["master_replid2"]
+		status.Promoted = status.Promoted || isPredecessor
+	}
+
+	// Leave the old master first, because changes stop waiting once the new one has been observed.
+	if status.Promoted {
+		s.reconnect()
+	}
+	s.stateOf(master).replicas.Observe(status)
+}
+
+// reconnect replaces all connections to the single master. It does nothing for a Cluster.
+func (s *Store) reconnect() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.newSingle != nil && !s.closed {
+		s.setClient(s.newSingle())
+	}
+}
+
+// forgetFormerMasters drops the state of the servers that are no longer masters of a Cluster.
+func (s *Store) forgetFormerMasters(masters map[string]*redis.Client) {
+	if masters[soleMaster] != nil {
+		return
+	}
+	for address := range s.states.Range {
+		if masters[address.(string)] == nil {
+			s.states.Delete(address)
+		}
+	}
+	s.reportReplicas()
+}
+
+// A replicaReport tells the store's user how many replicas are behind.
+type replicaReport struct {
+	mu     sync.Mutex
+	report func(behind int)
+	latest int
+}
+
+// OnReplicasBehind makes s call report whenever the number of replicas that it no longer waits for
+// changes. That happens only if wait_replicas is not set.
+func (s *Store) OnReplicasBehind(report func(behind int)) {
+	s.behind.mu.Lock()
+	defer s.behind.mu.Unlock()
+	s.behind.report = report
+}
+
+func (s *Store) reportReplicas() {
+	r := &s.behind
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	behind := 0
+	for _, m := range s.states.Range {
+		behind += m.(*masterState).replicas.Behind()
+	}
+	if r.report != nil && behind != r.latest {
+		r.latest = behind
+		r.report(behind)
+	}
+}
