@@ -108,13 +108,17 @@ func (w *world) newOperation(s sender) *operation {
 	return op
 }
 
+// randomSuffix makes a key count as random, like an SDK's. Another key is tied to one host, which
+// would limit what a stranger can try.
+const randomSuffix = "-9b2f6c1e-7d34-4a58-b1c0-3e5d8f7a6b29"
+
 func (op *operation) newRequest(ctx context.Context, host string) *http.Request {
 	var h *http.Request
 	if op.sender == fromVisitor {
 		h, _ = http.NewRequestWithContext(ctx, http.MethodGet, "/page", http.NoBody)
 	} else {
 		h, _ = http.NewRequestWithContext(ctx, http.MethodPost, "/pay", strings.NewReader(op.key))
-		h.Header.Set("Idempotency-Key", op.key)
+		h.Header.Set("Idempotency-Key", op.key+randomSuffix)
 	}
 	h.Host, h.RequestURI, h.RemoteAddr = host, h.URL.Path, "192.0.2.1:1"
 	return h
