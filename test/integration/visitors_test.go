@@ -122,11 +122,11 @@ func TestPythonSuccessWithUnreadBody(t *testing.T) {
 	})
 }
 
-// This server doesn't reveal that it is Python's.
+// This server has the Server header of Apache, whose connections must still be reused.
 func TestUnreadBodyDoesNotJoinNextRequest(t *testing.T) {
 	t.Parallel()
 	addr := testenv.FreeAddr()
-	startPython(t, addr, "http.server", "homemade.py", addr, "homemade")
+	startPython(t, addr, "http.server", "homemade.py", addr, "Apache/2.4.62 (Debian) mod_wsgi/4.9.4 Python/3.11")
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute})
 	pay := func() (connection string) {
 		t.Helper()
