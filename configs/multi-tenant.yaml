@@ -34,7 +34,6 @@ defaults:
     url: ${AUTHZ_URL:-http://authz:9000/check}
     timeout: 2s
   max_live_keys_per_scope: 10000 # key quota, so that one client can't fill the shared store
-  drop_response_headers: [Set-Cookie]
 
 routes:
   - name: writes

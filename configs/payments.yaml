@@ -57,7 +57,6 @@ routes:
     header_name: [Idempotency-Key, X-Idempotency-Key]
     missing_header: pass-through
     on_unknown_outcome: at-least-once
-    drop_response_headers: [Set-Cookie]
 
   # A new route on trial: all requests pass through, and idemproxy_observed_requests_total counts what
   # enforce mode would have done.

@@ -12,13 +12,13 @@ import (
 
 // wantReplay sends r and checks that the response is a replay of the first response, marked with
 // replayHeader. Headers listed in ignore are not compared.
-func wantReplay(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, replayHeader string, ignore ...string) {
+func wantReplay(t *testing.T, p *harness.Proxy, r harness.Request, first *harness.Response, replayHeader string) {
 	t.Helper()
 	res := p.Send(t, r)
 	if res.Get(replayHeader) != "true" {
 		t.Fatalf("got\n%s\nwant a replay with %s: true", res, replayHeader)
 	}
-	res.WantEqual(t, first, append(ignore, replayHeader)...)
+	res.WantEqual(t, first, replayHeader)
 }
 
 // wantReleasedBy checks that each of the given upstream statuses releases r's key.
@@ -66,18 +66,26 @@ func TestLaravelConfig(t *testing.T) {
 	pay := harness.Request{Target: "/api/payments", Key: harness.NewKey(), Body: `{"amount":1,"to":"x"}`, Header: []string{"Content-Type: application/json", "Authorization: Bearer 1|token-of-ann"}}
 	first := p.Send(t, pay).WantFresh(t, 201)
 	pay.Body = `{"to":"x", "amount":1}`
-	wantReplay(t, p, pay, first, replayHeader, "Set-Cookie")
-	if res := p.Send(t, pay); res.Get("Set-Cookie") != "" {
-		t.Errorf("replay has a Set-Cookie header:\n%s", res)
-	}
+	wantReplay(t, p, pay, first, replayHeader)
 	up.WantExecutions(t, 1)
 
 	// Another user and an anonymous client can use the same key independently.
 	pay.Header = []string{"Content-Type: application/json", "Authorization: Bearer 2|token-of-bob"}
-	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader, "Set-Cookie")
+	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader)
 	pay.Header = pay.Header[:1]
-	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader, "Set-Cookie")
+	wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, 201), replayHeader)
 	up.WantExecutions(t, 3)
+
+	// A stranger who guesses a key gets neither a guest's session nor a user's response.
+	pay.Key = "order-1001"
+	p.Send(t, pay).WantFresh(t, 201)
+	if res := p.Send(t, pay); res.Status != 201 || res.Get("Set-Cookie") != "" {
+		t.Errorf("got\n%s\nwant a replay without Set-Cookie", res)
+	}
+	user := harness.Request{Target: pay.Target, Key: "order-1002", Header: []string{"Cookie: laravel_session=ann"}}
+	p.Send(t, user).WantFresh(t, 201)
+	user.Header = nil
+	p.Send(t, user).WantRejected(t, 409, "replay_scope")
 
 	p.Send(t, harness.Request{Method: "DELETE", Target: "/api/payments"}).WantRejected(t, 400, "missing_key")
 	for _, status := range []int{401, 404, 500, 503} {
@@ -85,7 +93,7 @@ func TestLaravelConfig(t *testing.T) {
 		pay.Key = harness.NewKey()
 		wantReplay(t, p, pay, p.Send(t, pay).WantFresh(t, status), replayHeader)
 	}
-	up.WantExecutions(t, 7)
+	up.WantExecutions(t, 9)
 }
 
 func TestDotNetConfig(t *testing.T) {
