@@ -103,16 +103,18 @@ func TestReplayAuthGetsHostOfRoute(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
+// unguardedPayment takes an idle connection. A guarded request to a local service may open a new one.
+var unguardedPayment = harness.Request{Target: "/unguarded", Header: []string{"Authorization: Bearer " + harness.APIKey}, Body: "100"}
+
 // The server would take the unread body for the start of the next request, and quote it in an error.
 func TestPythonSuccessWithUnreadBody(t *testing.T) {
 	t.Parallel()
 	addr := testenv.FreeAddr()
 	startPython(t, addr, "http.server", "homemade.py", addr)
-	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: "  - {name: all, path: /}"})
+	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: "  - {name: ping, path: /ping}"})
 	for range 100 {
 		p.Send(t, harness.Request{Target: "/ping", Key: harness.NewKey(), Body: "card=4242424242424242"}).WantFresh(t, 200)
-		next := harness.Request{Key: harness.NewKey(), Header: []string{"Authorization: Bearer " + harness.APIKey}, Body: "100"}
-		p.Send(t, next).WantFresh(t, 201)
+		p.Send(t, unguardedPayment).WantFresh(t, 201)
 	}
 
 	connection := func() string { return p.Send(t, harness.Request{Method: "GET", Target: "/page"}).Get("X-Client-Port") }
@@ -130,7 +132,7 @@ func TestUnreadBodyDoesNotJoinNextRequest(t *testing.T) {
 	p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://" + addr, Routes: harness.PaymentsRoute})
 	pay := func() (connection string) {
 		t.Helper()
-		res := p.Send(t, harness.Request{Key: harness.NewKey(), Header: []string{"Authorization: Bearer " + harness.APIKey}, Body: "100"})
+		res := p.Send(t, unguardedPayment)
 		if res.Status != 201 || string(res.Body) != "paid 100" {
 			t.Fatalf("the next customer got\n%s\nwant the response to its own payment", res)
 		}
