@@ -1,6 +1,7 @@
 package keyadmin
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"encoding/csv"
@@ -39,8 +40,8 @@ var (
 // WriteCSV writes keys as CSV with a header row. An operator fills in the last columns, and ReadCSV
 // reads the result.
 func WriteCSV(w io.Writer, keys []KeyDetails) error {
-	out := csv.NewWriter(w)
-	_ = out.Write(slices.Concat(keyColumns, operatorColumns)) // out.Error reports write errors
+	out := bufio.NewWriter(w)
+	fmt.Fprintln(out, strings.Join(slices.Concat(keyColumns, operatorColumns), ",")) // Flush reports write errors
 	for _, k := range keys {
 		since := ""
 		if !k.Since.IsZero() {
@@ -52,12 +53,20 @@ func WriteCSV(w io.Writer, keys []KeyDetails) error {
 			k.Path, k.RequestID, k.Reference, strconv.FormatBool(unreliable),
 		}
 		for i := range row {
-			row[i] = escapeCell(row[i])
+			row[i] = quoteCell(escapeCell(row[i]))
 		}
-		_ = out.Write(append(row, make([]string, len(operatorColumns))...))
+		fmt.Fprintln(out, strings.Join(row, ",")+strings.Repeat(",", len(operatorColumns)))
 	}
-	out.Flush()
-	return out.Error()
+	return out.Flush()
+}
+
+// quoteCell quotes a result of escapeCell if necessary. Unlike csv.Writer, it also quotes a cell
+// with a semicolon. Many spreadsheets split there too, so a client could fill in later columns.
+func quoteCell(s string) string {
+	if !strings.ContainsAny(s, `,;"`) && !strings.HasPrefix(s, " ") {
+		return s
+	}
+	return `"` + strings.ReplaceAll(s, `"`, `""`) + `"`
 }
 
 // formulaStart matches text that a spreadsheet would evaluate. In many locales, a semicolon also
