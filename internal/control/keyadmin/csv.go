@@ -2,7 +2,6 @@ package keyadmin
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"encoding/csv"
 	"errors"
@@ -14,6 +13,9 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	textunicode "golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"idemproxy/internal/dedup"
 )
@@ -97,16 +99,24 @@ const maxRowErrors = 20
 // ReadCSV parses an export that an operator has filled in. If any row is invalid, it returns no
 // rows and an error that lists the problems by line.
 //
-// It accepts what spreadsheets produce: a byte order mark, CRLF, semicolons as separators, empty
-// rows, and columns that were added or reordered.
+// It accepts what spreadsheets produce: UTF-8 or UTF-16, any line ends, semicolons or tabs as
+// separators, lines above the header, empty or short rows, and columns that were added or reordered.
 func ReadCSV(data []byte) ([]Row, error) {
-	in := csv.NewReader(bytes.NewReader(bytes.TrimPrefix(data, []byte("\uFEFF"))))
-	if first, _, _ := bytes.Cut(data, []byte("\n")); bytes.Count(first, []byte(";")) > bytes.Count(first, []byte(",")) {
-		in.Comma = ';'
-	}
-	columns, err := readColumns(in)
+	data, _, err := transform.Bytes(textunicode.BOMOverride(transform.Nop), data)
 	if err != nil {
 		return nil, err
+	}
+	in, err := newTableReader(string(data))
+	if err != nil {
+		return nil, err
+	}
+	columns, err := in.Read()
+	if err != nil {
+		return nil, err
+	}
+	if err := normalizeColumns(columns); err != nil {
+		line, _ := in.FieldPos(0)
+		return nil, fmt.Errorf("line %d: %w", line, err)
 	}
 
 	var rows []Row
@@ -124,11 +134,7 @@ func ReadCSV(data []byte) ([]Row, error) {
 			continue
 		}
 
-		named := make(map[string]string, len(cells))
-		for i, name := range columns {
-			named[name] = cells[i]
-		}
-		row, err := parseRow(named)
+		row, err := parseRow(columns, cells)
 		row.Line, _ = in.FieldPos(0)
 		if first, repeated := lines[string(row.Key.ID)]; repeated && err == nil {
 			err = fmt.Errorf("key_hash: already listed on line %d", first)
@@ -146,34 +152,76 @@ func ReadCSV(data []byte) ([]Row, error) {
 	return rows, nil
 }
 
-// readColumns reads the header row.
-func readColumns(in *csv.Reader) ([]string, error) {
-	columns, err := in.Read()
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
+// startFromExport is the remedy for a file that lacks a column.
+const startFromExport = "start from the output of `idemproxy keys list --failed --csv`, and save it as UTF-8 CSV"
+
+var (
+	// firstLineEndsInCR distinguishes the line ends of classic Mac OS from a CR inside a cell.
+	firstLineEndsInCR = regexp.MustCompile(`^[^\r\n]*\r[^\n]`)
+	// headerRow matches the row with the column key_hash, and captures the separators around it.
+	headerRow = regexp.MustCompile(`(?im)^(?:.*([,;\t]))?[ "]*key_hash[ "]*(?:([,;\t])|\r?$)`)
+)
+
+// newTableReader returns a reader whose first record is the header row. It reports the line numbers
+// of the whole text.
+func newTableReader(text string) (*csv.Reader, error) {
+	if firstLineEndsInCR.MatchString(text) {
+		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	}
+	header := headerRow.FindStringSubmatch(text)
+	if header == nil {
+		return nil, errors.New("no line is a header with the column key_hash; " + startFromExport)
+	}
+
+	start := headerRow.FindStringIndex(text)[0]
+	emptyLines := strings.Repeat("\n", strings.Count(text[:start], "\n"))
+	in := csv.NewReader(strings.NewReader(emptyLines + text[start:]))
+	in.Comma = rune(cmp.Or(header[2], header[1], ",")[0])
+	in.FieldsPerRecord = -1
+	return in, nil
+}
+
+// normalizeColumns converts the header's names to lowercase, and validates them.
+func normalizeColumns(columns []string) error {
 	for i, name := range columns {
 		name = strings.ToLower(strings.TrimSpace(name))
 		columns[i] = name
 		known := slices.Contains(operatorColumns, name) || slices.Contains(requiredColumns, name)
 		switch {
 		case known && slices.Contains(columns[:i], name):
-			return nil, fmt.Errorf("line 1: the column %s is repeated", name)
+			return fmt.Errorf("the column %s is repeated", name)
 		case !known && strings.HasPrefix(name, "response"):
 			// ignoring a typo would record an incomplete response
-			return nil, fmt.Errorf("line 1: unknown column %q; the response columns are %s", name, strings.Join(operatorColumns[1:], ", "))
+			return fmt.Errorf("unknown column %q; the response columns are %s", name, strings.Join(operatorColumns[1:], ", "))
 		}
 	}
 	for _, name := range requiredColumns {
 		if !slices.Contains(columns, name) {
-			return nil, fmt.Errorf("line 1: the column %s is missing; start from the output of `idemproxy keys list --failed --csv`, and save it as UTF-8 CSV", name)
+			return fmt.Errorf("the column %s is missing; %s", name, startFromExport)
 		}
 	}
-	return columns, nil
+	return nil
 }
 
-// parseRow validates a row, given its cells by column name.
-func parseRow(cells map[string]string) (row Row, err error) {
+// nameCells returns a row's cells by column name. A row may omit its last cells.
+func nameCells(columns, record []string) (map[string]string, error) {
+	cells := make(map[string]string, len(columns))
+	for i, value := range record {
+		if i < len(columns) {
+			cells[columns[i]] = value
+		} else if strings.TrimSpace(value) != "" {
+			return nil, errors.New("has more cells than the header; quote a cell that contains the separator")
+		}
+	}
+	return cells, nil
+}
+
+// parseRow validates a row.
+func parseRow(columns, record []string) (row Row, err error) {
+	cells, err := nameCells(columns, record)
+	if err != nil {
+		return row, err
+	}
 	cell := func(name string) string { return strings.TrimSpace(cells[name]) }
 	// A hash can start with a hyphen, which WriteCSV escapes. Some spreadsheets keep the
 	// apostrophe.
@@ -197,16 +245,24 @@ func parseRow(cells map[string]string) (row Row, err error) {
 	if err := checkResolvable(dedup.KeyState(cell("state")), row.Key, hasResponse); err != nil {
 		return row, err
 	}
-	// A zero time would match any version of the key.
-	row.Key.Since, err = time.Parse(time.RFC3339, cell("since"))
-	if err != nil || row.Key.Since.IsZero() {
-		return row, errors.New("since: must be the exported timestamp, such as 2026-03-01T12:34:56.789Z; in a spreadsheet, import the column as text")
+	row.Key.Since, err = parseSince(cell("since"))
+	if err != nil {
+		return row, err
 	}
 
 	if hasResponse {
 		row.Key.Response, err = parseResponse(cell("response_status"), cell("response_headers"), cells["response_body"])
 	}
 	return row, err
+}
+
+// parseSince parses an exported timestamp, which a data tool may have rewritten with a space.
+func parseSince(cell string) (time.Time, error) {
+	since, err := time.Parse(time.RFC3339, strings.Replace(cell, " ", "T", 1))
+	if err != nil || since.IsZero() { // a zero time would match any version of the key
+		return since, errors.New("since: must be the exported timestamp, such as 2026-03-01T12:34:56.789Z; in a spreadsheet, import the column as text")
+	}
+	return since, nil
 }
 
 // checkResolvable returns an error unless a row with the given state and key may be resolved. A

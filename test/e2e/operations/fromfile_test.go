@@ -47,8 +47,13 @@ func (e export) resolve(t *testing.T, p *harness.ControlledProxy, wantExit int, 
 	if err := w.WriteAll(e); err != nil {
 		t.Fatal(err)
 	}
+	return resolveFile(t, p, "\uFEFF"+file.String(), wantExit, flags...)
+}
+
+func resolveFile(t *testing.T, p *harness.ControlledProxy, file string, wantExit int, flags ...string) string {
+	t.Helper()
 	cmd := harness.Command(append([]string{"keys", "resolve", "-c", p.ConfigFile, "--from-file", "-"}, flags...)...)
-	cmd.Stdin = strings.NewReader("\uFEFF" + file.String())
+	cmd.Stdin = strings.NewReader(file)
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() != wantExit {
 		t.Fatalf("keys resolve: got error %v, want exit code %d\n%s", err, wantExit, out)
