@@ -53,7 +53,7 @@ var jsonObjects = []jsonObject{
 		"result":          "`resolved`, `would-resolve`, `skipped`, `unmarked`, or, after an error, `unconfirmed`.",
 		"outcome":         "`executed` or `not-executed`.",
 		"response_status": "The status of the response that the row supplies.",
-		"code":            "Why the row was skipped: `key_free`, `key_live`, `key_completed`, or `key_changed`.",
+		"code":            "Why the row was skipped: `key_free`, `key_live`, `key_completed`, `key_changed`, or `reference_changed`.",
 	}},
 	{"Validation", "`validate` prints this object.", validationResult{}, map[string]string{
 		"file":                  "The file's name, or `environment`.",

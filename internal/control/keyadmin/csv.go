@@ -91,6 +91,21 @@ type Row struct {
 	Line    int // line of the file on which the row starts
 	Key     KeyRef
 	Outcome Outcome
+
+	// Reference is the value that the operator saw, and so searched for. It is empty if the row has
+	// none.
+	Reference string
+}
+
+// ReferenceChanged reports whether the row describes the current version of its key, but with
+// another reference. Spreadsheets rewrite text that looks like a number or a date.
+func (r Row) ReferenceChanged(now KeyDetails) bool {
+	if r.Reference == "" || r.Key.changed(now) {
+		return false
+	}
+	exported := escapeCell(now.Reference)
+	withoutApostrophe := strings.TrimPrefix(exported, "'") // some spreadsheets drop it
+	return r.Reference != strings.TrimSpace(exported) && r.Reference != strings.TrimSpace(withoutApostrophe)
 }
 
 // maxRowErrors limits the number of invalid rows that ReadCSV reports.
@@ -186,7 +201,7 @@ func normalizeColumns(columns []string) error {
 	for i, name := range columns {
 		name = strings.ToLower(strings.TrimSpace(name))
 		columns[i] = name
-		known := slices.Contains(operatorColumns, name) || slices.Contains(requiredColumns, name)
+		known := slices.Contains(operatorColumns, name) || slices.Contains(requiredColumns, name) || name == "reference"
 		switch {
 		case known && slices.Contains(columns[:i], name):
 			return fmt.Errorf("the column %s is repeated", name)
@@ -241,6 +256,7 @@ func parseRow(columns, record []string) (row Row, err error) {
 		return row, nil
 	}
 
+	row.Reference = cell("reference")
 	row.Key.Cause = new(cell("cause"))
 	if err := checkResolvable(dedup.KeyState(cell("state")), row.Key, hasResponse); err != nil {
 		return row, err

@@ -2,6 +2,7 @@ package operations
 
 import (
 	"encoding/csv"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,13 +13,24 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
+// sendLogged sends a request whose long reference or request ID the proxy is meant to log. Send
+// would report that as a leak.
+func sendLogged(t *testing.T, p *harness.ControlledProxy, req harness.Request) *harness.Response {
+	t.Helper()
+	res, err := harness.RoundTrip(p.Addr, req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return res
+}
+
 // startWithLostOrders sends one order for each reference, and loses the responses.
 func startWithLostOrders(t *testing.T, s harness.Store, references ...string) (*harness.Upstream, *harness.ControlledProxy) {
 	t.Helper()
 	up := harness.NewUpstream(t, harness.DropConnection())
 	p := harness.StartWithControl(t, harness.Config{Store: s, UpstreamURL: up.URL, Routes: referenceRoute})
 	for _, reference := range references {
-		p.Send(t, orderRequest(reference)).WantRejected(t, 502, "upstream_failed")
+		sendLogged(t, p, orderRequest(reference)).WantRejected(t, 502, "upstream_failed")
 	}
 	up.SetHandler(harness.Created)
 	return up, p
@@ -67,7 +79,7 @@ func TestClientCannotFillInItsOutcome(t *testing.T) {
 	up.SetHandler(harness.DropConnection())
 	order := orderRequest("inv-1")
 	order.Header = append(order.Header, "X-Request-Id: r;inv-1;false;not-executed;;;;")
-	p.Send(t, order).WantRejected(t, 502, "upstream_failed")
+	sendLogged(t, p, order).WantRejected(t, 502, "upstream_failed")
 	file, err := harness.Command("keys", "list", "-c", p.ConfigFile, "--failed", "--csv").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -85,6 +97,40 @@ func TestClientCannotFillInItsOutcome(t *testing.T) {
 		t.Errorf("got the outcome %q, want none", outcome)
 	}
 	wantOutput(t, export(table).resolve(t, p, 2), "no row is marked")
-	p.Send(t, order).WantRejected(t, 409, "outcome_unknown")
+	sendLogged(t, p, order).WantRejected(t, 409, "outcome_unknown")
 	up.WantExecutions(t, 1)
+}
+
+// Every order was executed, but the operator searches for what the spreadsheet shows.
+func TestImportSkipsChangedReference(t *testing.T) {
+	shown := map[string]string{
+		"000000123": "123", "1234567890123456789": "1.23456789012346E+018", "12E3": "1.20E+04",
+		"SEPT2": "2-Sep", "1,234": "1234", "true": "TRUE",
+	}
+	harness.ForLocalAndSharedStore(t, func(t *testing.T, s harness.Store) {
+		up, p := startWithLostOrders(t, s, append(slices.Collect(maps.Keys(shown)), "4711", "-1", "007")...)
+		table := exportKeys(t, p)
+		answer := func(exported, shown, outcome string) {
+			table.mark(exported, outcome)
+			column := slices.Index(table[0], "reference")
+			table[slices.IndexFunc(table, func(row []string) bool { return row[column] == exported })][column] = shown
+		}
+		for reference := range shown {
+			answer(reference, shown[reference], "not-executed")
+		}
+		// These answers are right.
+		answer("4711", "4711", "not-executed")
+		answer("'-1", "-1", "not-executed")
+		answer("007", "7", "executed")
+
+		wantOutput(t, table.resolve(t, p, 1, "--dry-run", "--json"), `"code":"reference_changed"`, "3 would be resolved, 6 skipped")
+		wantOutput(t, table.resolve(t, p, 1), "skipped: the row's reference differs", "3 resolved, 6 skipped")
+		for reference := range shown {
+			sendLogged(t, p, orderRequest(reference)).WantRejected(t, 409, "outcome_unknown")
+		}
+		p.Send(t, orderRequest("4711")).WantFresh(t, 201)
+		p.Send(t, orderRequest("-1")).WantFresh(t, 201)
+		p.Send(t, orderRequest("007")).WantRejected(t, 409, "response_not_stored")
+		up.WantExecutions(t, 9+2)
+	})
 }
