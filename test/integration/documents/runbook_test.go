@@ -3,11 +3,15 @@
 package documents
 
 import (
+	"encoding/json"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -50,5 +54,78 @@ func TestRunbookKeepsPaymentsFromStrangers(t *testing.T) {
 	}
 	if got := attempts.Load(); got != 1 {
 		t.Errorf("got %d requests at the upstream, want 1", got)
+	}
+}
+
+// A chargingShop charges at its provider, and then commits the order. The first attempt of an order
+// crashes at the step that its reference names.
+type chargingShop struct {
+	mu                        sync.Mutex
+	attempts, charges, orders map[string]int // by reference
+}
+
+func (s *chargingShop) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r.Method == http.MethodGet {
+		reference := r.FormValue("reference")
+		table := map[string]map[string]int{"/payments": s.orders, "/provider": s.charges}[r.URL.Path]
+		_ = json.NewEncoder(w).Encode(map[string]any{"data": workingSearch(reference, make([]operation, table[reference]))})
+		return
+	}
+
+	reference := r.Header.Get("Idempotency-Key")
+	s.attempts[reference]++
+	step := func(name string) {
+		if reference == name && s.attempts[reference] == 1 {
+			panic(http.ErrAbortHandler)
+		}
+	}
+	step("before-charge")
+	s.charges[reference]++
+	step("before-commit")
+	s.orders[reference]++
+	step("after-commit")
+}
+
+// providerSearch is the function that the runbook asks its reader to add.
+const providerSearch = `def provider(reference):
+    with urllib.request.urlopen("http://127.0.0.1:3000/provider?reference=" + reference) as response:
+        return [charge["reference"] for charge in json.load(response)["data"]]
+
+SEARCHES = [search, provider]`
+
+func TestRunbookChargesOnceIfShopChargesBeforeCommit(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "curl")
+	shop := &chargingShop{attempts: map[string]int{}, charges: map[string]int{}, orders: map[string]int{}}
+	api := httptest.NewServer(shop)
+	t.Cleanup(api.Close)
+	containing := func(text string) block { return instruction(t, runbook, text) }
+	sendAll := block{pos: "the orders", text: `for order in inv-0 before-charge before-commit after-commit; do
+curl -s http://127.0.0.1:8080/payments -H 'X-Account: acme' -H "Idempotency-Key: $order" -d '{"reference": "'$order'"}'
+done`}
+	script := containing("import csv")
+	script.text = strings.Replace(script.text, "SEARCHES = [search]", providerSearch, 1)
+
+	s := newSession(t)
+	s.ports["3000"] = api.Listener.Addr().(*net.TCPAddr).Port
+	s.env = append(s.env, "MIN_AGE=1ms")
+	s.run(containing(">control-token"))
+	s.configure(containing("routes:"))
+	s.run(block{pos: "start the proxy", text: "idemproxy serve -c idemproxy.yaml"})
+	s.run(sendAll)
+	s.run(containing(">failed.csv"))
+	s.runProgram(script)
+	if !regexp.MustCompile(`before-commit .*check it by hand`).MatchString(s.output) {
+		t.Errorf("the script doesn't report the half-done order:\n%s", s.output)
+	}
+	s.run(containing("--from-file checked.csv"))
+	s.run(sendAll)
+
+	shop.mu.Lock()
+	defer shop.mu.Unlock()
+	if want := map[string]int{"inv-0": 1, "before-charge": 1, "before-commit": 1, "after-commit": 1}; !maps.Equal(shop.charges, want) {
+		t.Errorf("got the charges %v, want one for each order", shop.charges)
 	}
 }
