@@ -115,7 +115,7 @@ const maxRowErrors = 20
 // rows and an error that lists the problems by line.
 //
 // It accepts what spreadsheets produce: UTF-8 or UTF-16, any line ends, semicolons or tabs as
-// separators, lines above the header, empty or short rows, and columns that were added or reordered.
+// separators, lines above the header, empty or short rows, and added or reordered columns.
 func ReadCSV(data []byte) ([]Row, error) {
 	data, _, err := transform.Bytes(textunicode.BOMOverride(transform.Nop), data)
 	if err != nil {
