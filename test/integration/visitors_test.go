@@ -103,10 +103,10 @@ func TestReplayAuthGetsHostOfRoute(t *testing.T) {
 	up.WantExecutions(t, 2)
 }
 
-// unguardedPayment takes an idle connection. A guarded request to a local service may open a new one.
+// unguardedPayment takes an idle connection. A guarded request may open a new one instead.
 var unguardedPayment = harness.Request{Target: "/unguarded", Header: []string{"Authorization: Bearer " + harness.APIKey}, Body: "100"}
 
-// The server would take the unread body for the start of the next request, and quote it in an error.
+// The server would take the unread body for the start of the next request, and quote it.
 func TestPythonSuccessWithUnreadBody(t *testing.T) {
 	t.Parallel()
 	addr := testenv.FreeAddr()

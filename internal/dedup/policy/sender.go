@@ -33,6 +33,16 @@ func (s Sender) Or(other Sender) Sender {
 	}
 }
 
+// setSender sets op.Guessable and op.Sender, unless the key from the request's header is random. A
+// derived key never counts as random. It names something, such as an order, that others know.
+func (r *Rule) setSender(op *Operation, key Key, req selector.Request, subject *Subject) {
+	if key.isRandom() {
+		return
+	}
+	op.Guessable = r.isGuessable(op, req.Header)
+	op.Sender = r.sender(op, req, subject)
+}
+
 // isGuessable returns the value of op.Guessable, for a key that is not known to be random.
 func (r *Rule) isGuessable(op *Operation, header Header) bool {
 	// A request gets a fingerprint key only if its client is known; see knowsClient.
