@@ -10,6 +10,8 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
+
+	"idemproxy/internal/setting"
 )
 
 // A node is a YAML value and its position. Aliases and merge keys have already been resolved.
@@ -49,10 +51,14 @@ func (n *node) get(key string) (pair, bool) {
 	return pair{}, false
 }
 
+// lineBreaks normalizes line breaks, as YAML requires. With CRLF, the parser would count a comment
+// as two lines, and wouldn't fold a quoted value.
+var lineBreaks = strings.NewReplacer("\r\n", "\n", "\r", "\n")
+
 // parseDocument parses data into a tree of nodes. The root is nil if the document is empty or
 // cannot be parsed.
 func parseDocument(file string, data []byte) (*node, []Diagnostic) {
-	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
+	data = []byte(lineBreaks.Replace(string(setting.ToUTF8(data))))
 	if i := bytes.IndexFunc(data, func(r rune) bool { return r == utf8.RuneError || r == 0 }); i >= 0 {
 		line := bytes.LastIndexByte(data[:i], '\n') + 1
 		at := Origin{file, 1 + bytes.Count(data[:i], []byte("\n")), 1 + utf8.RuneCount(data[line:i])}
@@ -92,6 +98,9 @@ func parse(file string, data []byte) (docs []ast.Node, diag *Diagnostic) {
 		}
 		if strings.Contains(diag.Message, "'\t'") {
 			diag.Message = "invalid YAML: found a tab; indent with spaces"
+		}
+		if before, _, found := bytes.Cut(data, []byte("\u00a0")); found {
+			diag.Message += fmt.Sprintf("; line %d has a no-break space, which YAML doesn't read as a space", 1+bytes.Count(before, []byte("\n")))
 		}
 		return nil, diag
 	}
@@ -157,6 +166,7 @@ func (t *treeBuilder) node(n ast.Node) *node {
 		t.errorf(out.origin, "alias refers to an undefined anchor; define the anchor before using it")
 	case *ast.StringNode:
 		out.kind, out.text = scalar, n.Value
+		t.checkVisible(n)
 	case *ast.LiteralNode:
 		out.kind, out.text = scalar, n.Value.Value
 	case *ast.BoolNode:

@@ -3,7 +3,6 @@ package setting
 import (
 	"fmt"
 	"io"
-	"os"
 	"strings"
 )
 
@@ -17,14 +16,14 @@ const hiddenSecret = "[hidden]"
 // Reveal returns the unredacted value.
 func (s Secret) Reveal() string { return string(s) }
 
-// OrFile returns s if path is empty. Otherwise, it reads the secret from that file, stripping a
-// byte order mark and trailing newlines.
+// OrFile returns s if path is empty. Otherwise, it reads the secret from that file, stripping
+// trailing newlines.
 func (s Secret) OrFile(path string) (Secret, error) {
 	if path == "" {
 		return s, nil
 	}
-	b, err := os.ReadFile(path)
-	return Secret(strings.TrimRight(strings.TrimPrefix(string(b), "\ufeff"), "\r\n")), err
+	text, err := ReadText(path)
+	return Secret(strings.TrimRight(string(text), "\r\n")), err
 }
 
 // String returns "[hidden]", or "" if s is empty.

@@ -1,15 +1,15 @@
 package setting
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-	"os"
 )
 
 // ReadCertPool reads a PEM file of CA certificates.
 func ReadCertPool(file string) (*x509.CertPool, error) {
-	pem, err := os.ReadFile(file)
+	pem, err := ReadText(file)
 	if err != nil {
 		return nil, fmt.Errorf("load certificate authorities: %w", err)
 	}
@@ -22,8 +22,10 @@ func ReadCertPool(file string) (*x509.CertPool, error) {
 
 // ReadKeyPair reads a certificate chain and its private key from PEM files.
 func ReadKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-	if err != nil {
+	cert, certErr := ReadText(certFile)
+	key, keyErr := ReadText(keyFile)
+	pair, err := tls.X509KeyPair(cert, key)
+	if err := cmp.Or(certErr, keyErr, err); err != nil {
 		return nil, fmt.Errorf("load certificate %s with key %s: %w", certFile, keyFile, err)
 	}
 	return &pair, nil

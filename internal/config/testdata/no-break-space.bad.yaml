@@ -1,0 +1,3 @@
+upstream: {url: "http://app"}
+routes:
+  - name: a
