@@ -41,7 +41,7 @@ func TestProtocolErrors(t *testing.T) {
 	} {
 		for _, compress := range []bool{false, true} {
 			got := new(policy.Rule).Examine(jsonResponse(tc.body, compress))
-			if want := (policy.Matches{ProtocolError: tc.want}); got != want {
+			if want := (policy.Matches{ProbableError: tc.want}); got != want {
 				t.Errorf("%s, gzip %t: got %+v, want %+v", name, compress, got, want)
 			}
 		}

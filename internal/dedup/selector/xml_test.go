@@ -232,7 +232,7 @@ func FuzzXML(f *testing.F) {
 		if x.document == nil {
 			return
 		}
-		text, _ := DecodeText(textproto.MIMEHeader{"Content-Type": {contentType}}, []byte(a))
+		text, _ := decodeRequest(textproto.MIMEHeader{"Content-Type": {contentType}}, []byte(a))
 		if nodes := countNodes(x.document); nodes > maxXMLNodes {
 			t.Fatalf("got %d nodes", nodes)
 		} else if checkMarkup(append(bytes.Clone(text), padding[:len("<p/>")*(maxXMLNodes+1-nodes)]...)) == nil {
