@@ -36,6 +36,8 @@ export function rate(n) {
 
 export const count = (n) => n.toLocaleString("en-US");
 
+export const plural = (n, noun) => count(n) + " " + noun + (n === 1 ? "" : "s");
+
 // relativeTime returns a time element such as "3m ago", with the absolute time as its
 // tooltip.
 export function relativeTime(iso, now) {
@@ -58,12 +60,47 @@ export function clockTime(iso) {
   return e;
 }
 
+// recordedError describes a key's response if it is an error, as in "402" or "200 error_if".
+// Otherwise, it returns "".
+export function recordedError(k) {
+  if (k.error_if) return k.status + " error_if";
+  return k.status >= 400 ? String(k.status) : "";
+}
+
+// causeOf returns the cause by which the API identifies a key's failure.
+export const causeOf = (k) => recordedError(k) || k.cause || "";
+
+// sameVersion reports whether two reads of a key show the same request in the same state.
+export const sameVersion = (a, b) => a.state === b.state && a.since === b.since && causeOf(a) === causeOf(b);
+
+const escapedCharacter = /%[0-7][0-9a-f]|%[cd][0-9a-f]%[89ab][0-9a-f]|%e[0-9a-f](%[89ab][0-9a-f]){2}|%f[0-4](%[89ab][0-9a-f]){3}/gi;
+
+// decodePath decodes the percent-encoded characters of path, except for invalid ones and those
+// that match keep.
+export function decodePath(path, keep) {
+  return path.replace(escapedCharacter, (escaped) => {
+    try {
+      const c = decodeURIComponent(escaped);
+      return keep?.test(c) ? escaped : c;
+    } catch {
+      return escaped;
+    }
+  });
+}
+
+// Decoding these would change the meaning of a path, or hide or reorder a part of it.
+const misleading = /[\p{ASCII}\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
+
+// requestLine returns the method and the readable path of a key's request.
+export const requestLine = (k) => [k.method, decodePath(k.path || "", misleading)].filter(Boolean).join(" ");
+
 // requestFields returns a label and a value for each detail that is known about a key's request.
 // The values come from clients and must only be shown as text.
-export const requestFields = (k) => [
+const requestFields = (k) => [
   [k.reference_inexact ? "Reference (truncated or altered)" : "Reference", k.reference],
-  ["Request", [k.method, k.path].filter(Boolean).join(" ")],
+  ["Request", requestLine(k)],
   ["Request ID", k.request_id],
+  ["Error", recordedError(k)],
 ].filter(([, value]) => value);
 
 // requestDetails returns an element that shows a key's requestFields and the time of its claim.

@@ -1,16 +1,22 @@
-// The lists of in-flight requests and of unknown outcomes, which can be searched and resolved
+// The lists of in-flight requests and of failed operations, which can be searched and resolved
 // in bulk.
 
-import { byId, clockTime, count, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
-import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, selection, setSearch, sharedNote, staleFor, total } from "./scan.js";
-import { confirmExecuted, confirmRelease, initResolve } from "./resolve.js";
-import { find, initLookup } from "./lookup.js";
+import { initDialog } from "./dialog.js";
+import { dropReclaimed, errorGroups, errorScan, initErrors, loadErrors, searchErrors, stopErrors } from "./errors.js";
+import { byId, causeOf, clockTime, count, element, plural, relativeTime, requestDetails, requestLine, setText, formatDuration } from "./format.js";
+import { find, followKey, initLookup } from "./lookup.js";
+import { sharedNote } from "./references.js";
+import { confirmExecuted, confirmRelease } from "./resolve.js";
+import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, selection, setSearch, staleFor, total } from "./scan.js";
+import { followResolutions, initSubmit } from "./submit.js";
 
 const maxInFlight = 20;
 const maxTotals = 5;
-const longList = 20; // more unknown outcomes than this are easier to check in a file
+const longList = 20; // more keys than this are easier to check in a file
+const oldScan = 30; // seconds after which the list of unknown outcomes shows its age
 
-let proxy; // {call, now, readOnly, refresh}
+let proxy; // {call, now, readOnly, refresh, showErrors}
+let listError; // why the last scan for unfinished keys failed
 
 // cell returns a table cell. Its label is shown on narrow screens, and its tooltip has any text that
 // does not fit.
@@ -22,8 +28,8 @@ function cell(label, content, cls) {
   return td;
 }
 
-// unknownRow returns the table row for an unknown outcome.
-function unknownRow(k) {
+// failedRow returns the table row for an unknown outcome or a recorded error.
+function failedRow(k) {
   const box = element("input");
   box.type = "checkbox";
   box.tabIndex = -1;
@@ -33,9 +39,9 @@ function unknownRow(k) {
   reference.append(element("span", "", "shared"));
   const row = element("tr");
   row.append(
-    cell("", box), reference, cell("Request", [k.method, k.path].filter(Boolean).join(" ")),
-    cell("Route", k.route || "unknown route"), cell("Cause", k.cause || "unreadable"),
-    cell("Age", element("time")), cell("Claimed", k.since && clockTime(k.since)),
+    cell("", box), reference, cell("Request", requestLine(k), "path"),
+    cell("Route", k.route || "unknown route"), cell("Cause", causeOf(k) || "unreadable"),
+    cell("Age", element("time")), cell("Time", k.since && clockTime(k.since)),
     cell("Request ID", k.request_id), cell("Key hash", k.key_hash, "hash"),
   );
   row.addEventListener("click", (event) => {
@@ -59,7 +65,7 @@ function inFlightRow(k) {
 
 // fill updates list to show keys. It reuses existing rows to preserve selected text and focus.
 function fill(list, keys, make, now) {
-  const name = (k) => k.key_hash + " " + k.since + " " + k.cause; // a key that has changed gets a new row
+  const name = (k) => k.key_hash + " " + k.since + " " + causeOf(k); // a key that has changed gets a new row
   const names = new Set(keys.map(name));
   const rows = new Map();
   for (const row of [...list.children]) {
@@ -127,10 +133,11 @@ function options(select, names) {
   select.value = value;
 }
 
-// showTotals shows the number of unknown outcomes for each route, by cause.
+// showTotals shows the number of failed operations for each route, by cause.
 function showTotals(groups) {
   const routes = Map.groupBy(groups, (group) => group.route);
-  const lines = [...routes].map(([route, causes]) => [route, causes.map((group) => count(group.count) + " " + group.cause).join(", ")]);
+  const describe = (group) => count(group.count) + (group.state === "completed" ? " with status " : " ") + group.cause;
+  const lines = [...routes].map(([route, causes]) => [route, causes.map(describe).join(", ")]);
   const text = JSON.stringify(lines);
   if (byId("totals").dataset.text === text) return;
   byId("totals").dataset.text = text;
@@ -141,59 +148,97 @@ function showTotals(groups) {
   }), ...(lines.length > maxTotals ? [element("li", "and " + (lines.length - maxTotals) + " more routes")] : []));
 }
 
-// show renders the scan's results with the filters applied, and returns the number of unknown
+// unknownNote describes the scan for unknown outcomes, which has found n.
+function unknownNote(n) {
+  if (listError) return "Could not list keys. " + listError.message;
+  const found = count(n) + (n === 1 ? " outcome is" : " outcomes are") + " unknown.";
+  if (!isComplete()) return "Still scanning. " + (n > 0 ? found : "");
+  const age = staleFor() > oldScan ? " The last scan was " + formatDuration(staleFor()) + " ago." : "";
+  return (n > 0 ? found : "No unknown outcomes.") + age + (isSearching() ? " Still searching." : "");
+}
+
+// showErrorScan describes the scan for recorded errors, which has found n.
+function showErrorScan(n) {
+  const { asOf, running, pages, found, error } = errorScan();
+  const age = asOf && formatDuration((proxy.now() - asOf) / 1000) + " ago";
+  let text = "Recorded errors, such as a 500, also block retries. They are not loaded, because that scans the whole store.";
+  if (running) text = "Scanning for recorded errors: " + count(total(found)) + " found in " + plural(pages, "page") + " of keys so far.";
+  else if (asOf) text = (error ? error + " " : "") + plural(n, "recorded error") + " as of " + new Date(asOf).toLocaleTimeString() + ". Newer ones need another scan.";
+  else if (error) text = error + " The list of recorded errors is incomplete.";
+  setText(byId("errors-note"), text);
+  byId("errors-note").dataset.tone = error ? "bad" : "";
+  byId("errors-note").ariaLive = running ? "off" : "polite";
+  byId("errors-progress").hidden = !running;
+  setText(byId("load-errors"), running ? "Stop" : asOf ? "Scan again" : "Load recorded errors");
+  proxy.showErrors({ n, age, running });
+}
+
+// matchNote says what the table leaves out, given the number of keys that match the filters.
+function matchNote(matches, all) {
+  if (matches > maxKeys) return "The oldest " + count(maxKeys) + " are shown.";
+  const filtered = all > 0 || byId("search").value.trim() !== "";
+  if (matches > 0 || !filtered) return "";
+  const { asOf, running } = errorScan();
+  const scanned = asOf && !running && isComplete() && !isSearching() && !listError;
+  return scanned ? "None of these keys match. A key that has failed since the scan may be missing." : "No match so far, but not all keys have been searched.";
+}
+
+// show renders the results of both scans with the filters applied, and returns the number of unknown
 // outcomes.
 function show() {
   const unknown = groupsOf("unknown");
   const running = groupsOf("in_progress");
+  dropReclaimed([...unknown, ...running].flatMap((group) => group.keys));
+  const errors = errorGroups();
+  const failed = [...unknown, ...errors];
+
   const [route, cause, age] = ["filter-route", "filter-cause", "filter-age"].map((id) => byId(id).value);
-  options(byId("filter-route"), unknown.map((group) => group.route));
-  options(byId("filter-cause"), unknown.map((group) => group.cause));
-  showTotals(unknown);
+  options(byId("filter-route"), failed.map((group) => group.route));
+  options(byId("filter-cause"), failed.map((group) => group.cause));
+  showTotals(failed);
   const seconds = (k) => (proxy.now() - Date.parse(k.since)) / 1000;
   const matches = (k) => matchesSearch(k) && (age === "" || (age < 0 ? seconds(k) <= -age : seconds(k) > age));
-  const groups = unknown.filter((group) => (!route || group.route === route) && (!cause || group.cause === cause));
+  const groups = failed.filter((group) => (!route || group.route === route) && (!cause || group.cause === cause));
   const found = oldest(groups, matches);
-  fill(byId("keys"), found.slice(0, maxKeys), unknownRow, proxy.now());
+  fill(byId("keys"), found.slice(0, maxKeys), failedRow, proxy.now());
   for (const row of byId("keys").children) setText(row.querySelector(".shared"), sharedNote(row.key));
-  const all = total(unknown);
-  byId("export").hidden = all <= longList;
-  byId("filter").hidden = all === 0;
-  setText(byId("keys-note"), (isComplete() ? "" : "Still scanning. ") + (all === 0 ? (isComplete() ? "No unknown outcomes." : "") : count(all) + (all === 1 ? " outcome is" : " outcomes are") + " unknown.")
-    + (isSearching() ? " Still searching." : found.length > maxKeys ? " The oldest " + count(maxKeys) + " are shown." : all > 0 && found.length === 0 ? " None match the filters." : ""));
+
+  byId("export").hidden = total(failed) <= longList;
+  setText(byId("keys-note"), unknownNote(total(unknown)));
+  byId("keys-note").dataset.tone = listError ? "bad" : "";
+  showErrorScan(total(errors));
+  setText(byId("match-note"), matchNote(found.length, total(failed)));
   showSelection();
 
   const n = total(running);
   const ago = staleFor(); // ages are as of the scan, because most of these requests have since completed
   fill(byId("in-flight"), oldest(running).slice(0, maxInFlight), inFlightRow, proxy.now() - 1000 * ago);
   const when = ago < 5 ? "." : " " + formatDuration(ago) + " ago.";
-  setText(byId("in-flight-note"), n === 0 ? "No requests in flight." : count(n) + " in flight" + when + (n > maxInFlight ? " The oldest " + maxInFlight + " are shown." : ""));
-  return all;
+  const note = n === 0 ? "No requests in flight." : count(n) + " in flight" + when + (n > maxInFlight ? " The oldest " + maxInFlight + " are shown." : "");
+  setText(byId("in-flight-note"), listError ? "" : note);
+  return total(unknown);
 }
 
-// listKeys refreshes both lists. It returns the number of unknown outcomes and whether the scan may
-// find more.
+// listKeys refreshes the unfinished keys. It returns the number of unknown outcomes and whether the
+// scan may find more.
 export async function listKeys() {
-  const note = byId("keys-note");
   try {
     await advanceScan(proxy.call);
   } catch (error) {
     if (error.status !== 401) {
+      listError = error;
       show();
-      note.dataset.tone = "bad";
-      setText(note, "Could not list keys. " + error.message);
-      setText(byId("in-flight-note"), "");
     }
     throw error;
   }
-  delete note.dataset.tone;
+  listError = undefined;
   return { unknown: show(), more: !isComplete() };
 }
 
-// showResolved shows the result of a bulk resolution.
-function showResolved(summary) {
-  setText(byId("resolved"), summary);
-  byId("resolved").focus();
+// followKeys reads the keys that the page shows outside its lists again, in the background.
+export function followKeys() {
+  followKey();
+  followResolutions();
 }
 
 // moveFocus handles the arrow, Home and End keys in the list.
@@ -210,10 +255,14 @@ function moveFocus(event) {
 export function initKeys(p) {
   proxy = p;
   initLookup(p);
-  initResolve(p);
+  initSubmit(p, show);
+  initErrors(p, show);
+  initDialog();
+  byId("load-errors").addEventListener("click", () => (errorScan().running ? stopErrors() : loadErrors()));
   byId("filter").addEventListener("change", show);
   byId("search").addEventListener("input", () => {
     setSearch(byId("search").value);
+    searchErrors();
     show();
   });
   byId("all").addEventListener("change", () => setSelected(boxes().map(keyOf), byId("all").checked));
@@ -224,6 +273,6 @@ export function initKeys(p) {
     for (const box of boxes()) box.tabIndex = box === event.target ? 0 : -1;
   });
   byId("details").addEventListener("click", () => find(selected()[0].key_hash));
-  byId("release").addEventListener("click", () => confirmRelease(selected(), showResolved, hiddenCount()));
-  byId("executed").addEventListener("click", () => confirmExecuted(selected(), showResolved, hiddenCount()));
+  byId("release").addEventListener("click", () => confirmRelease(selected(), byId("resolved"), hiddenCount()));
+  byId("executed").addEventListener("click", () => confirmExecuted(selected(), byId("resolved"), hiddenCount()));
 }

@@ -1,26 +1,33 @@
 // Looking up and resolving a single key.
 
-import { byId, element, relativeTime, requestDetails, setText, formatDuration } from "./format.js";
-import { confirmExecuted, confirmRelease, record } from "./resolve.js";
+import { correctErrors } from "./errors.js";
+import { byId, clockTime, element, recordedError, relativeTime, requestDetails, sameVersion, setText, formatDuration } from "./format.js";
+import { recordForm } from "./record.js";
+import { confirmExecuted, confirmRelease } from "./resolve.js";
 
+const readTimeout = 15000; // milliseconds
 const labels = { free: "no entry", in_progress: "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
 const tones = { free: "neutral", in_progress: "busy", unknown: "bad", completed: "good", unreadable: "bad" };
 
 let proxy; // {call, now, readOnly, refresh}
 let routes = []; // from GET /api/status
 let latestCall; // the only lookup whose result may be shown
+let shown; // {key, byClient, description, staleNote, reading} of the key that the panel follows
+
+const labelOf = (k) => (recordedError(k) ? "recorded error" : labels[k.state] || k.state);
 
 const hasIdentityFields = () => byId("identity").children.length > 0;
 
 // describe returns a paragraph that explains the key's state.
 function describe(k) {
   const p = element("p", "", "description");
+  p.ariaLive = "off"; // its times change with every poll
   const when = k.since ? relativeTime(k.since, proxy.now()) : undefined;
   const by = k.instance ? " by " + k.instance : "";
   const left = k.ttl_left_seconds ? " for another " + formatDuration(k.ttl_left_seconds) : "";
   switch (k.state) {
     case "free":
-      p.append("The store has no entry for this key_hash.");
+      p.append("The store has no entry for this key_hash. The next request with this key will be executed.");
       break;
     case "in_progress":
       p.append("Being executed" + by);
@@ -34,9 +41,10 @@ function describe(k) {
       break;
     case "completed":
       p.append(k.status ? "Its response has status " + k.status : "The request was executed");
-      if (k.error_if) p.append(" and matches error_if, so it counts as a 500");
+      if (k.error_if) p.append(" but reports an error, so it counts as a 500");
       if (when) p.append(", recorded ", when);
       p.append(k.response_not_stored ? ". The response was not stored" + (k.cause ? " (" + k.cause + ")" : "") + ", so retries are rejected" + left + "." : ". It is replayed to retries" + left + ".");
+      if (recordedError(k)) p.append(" The request may have taken effect despite the error.");
       break;
     default:
       p.append("This instance cannot read the stored entry. Requests with this key are rejected.");
@@ -44,89 +52,77 @@ function describe(k) {
   return p;
 }
 
-function field(form, name, text, make, value) {
-  const label = element("label", text);
-  const input = element(make);
-  input.id = label.htmlFor = "record-" + name;
-  input.value = value;
-  input.spellcheck = false;
-  form.append(label, input);
-  return input;
+function button(text, cls, onClick) {
+  const b = element("button", text, cls);
+  b.type = "button";
+  b.addEventListener("click", onClick);
+  return b;
 }
 
-// recordForm returns a form for recording the response of a request that was executed.
-function recordForm(k) {
-  const box = element("details");
-  const form = element("form");
-  form.id = "record";
-  const advice = hasIdentityFields()
-    ? "First check in your service that the item belongs to the client whose key you looked up, because a stranger can send "
-      + "someone else's reference. Retries will receive this response. If you can't confirm the owner, choose “Executed, response lost” instead."
-    : "This route has no identity, so anyone who repeats the request with this key can receive the response. "
-      + "Unless all of the route's clients may see it, choose “Executed, response lost” instead.";
-  form.append(element("p", advice, "note"));
-  const status = field(form, "status", "Status", "input", "201");
-  status.inputMode = "numeric";
-  const type = field(form, "type", "Content-Type", "input", "application/json");
-  const body = field(form, "body", "Body", "textarea", "");
-  const error = element("p", "", "error");
-  error.role = "alert";
-  form.append(error, element("button", "Record this response", "main"));
-  form.addEventListener("submit", async (event) => {
-    event.preventDefault();
-    setText(error, "");
-    const bytes = Array.from(new TextEncoder().encode(body.value), (b) => String.fromCharCode(b)).join("");
-    const header = type.value.trim() ? { "Content-Type": [type.value.trim()] } : {};
-    try {
-      await record(k, { status: Number(status.value), header, body: btoa(bytes) });
-      await showResolved(k, "Recorded. Retries will receive this response.");
-      await proxy.refresh();
-    } catch (failed) {
-      setText(error, failed.message);
-    }
-  });
-  box.append(element("summary", "Executed: record the response"), form);
-  return box;
+// actions returns the ways to resolve a key. A response can be recorded only if the key was looked
+// up byClient, because a hash doesn't show who would receive that response.
+function actions(k, byClient) {
+  const failed = k.state === "unknown" || recordedError(k) !== "";
+  if (!failed && k.state !== "in_progress") return [];
+  if (proxy.readOnly()) return [element("p", "Set control.token_file to resolve this key here.", "note")];
+
+  const box = byId("found-result");
+  const release = button(failed ? "Not executed: release the key…" : "Release the key…", "danger", () => confirmRelease([k], box));
+  if (!failed) return [release];
+  const executed = button("Executed, response lost…", "", () => confirmExecuted([k], box));
+  if (recordedError(k)) return [release, executed];
+
+  const advice = "To record a response, check in your service which client owns the item, and look up the key by its value and that client. "
+    + "A hash doesn't show who sent the request. If you can't look it up that way, as on a route that uses JWTs or fingerprints, "
+    + "mark it as executed with “Executed, response lost”.";
+  return [release, byClient ? recordForm(k, hasIdentityFields(), box) : element("p", advice, "note"), executed];
 }
 
-// showFound shows a key and the ways to resolve it. A response can be recorded only if the key was
-// looked up byClient, because a hash doesn't show who would receive that response.
-function showFound(k, { note, byClient } = {}) {
+// showFound shows a key and the ways to resolve it. If the panel showed another version of the key,
+// that is previous.
+function showFound(k, { byClient, previous } = {}) {
+  shown = { key: k, byClient, description: describe(k), staleNote: element("p", "", "error") };
+  correctErrors(k);
+
   const line = element("div", "", "line");
-  const pill = element("span", labels[k.state] || k.state, "pill");
-  pill.dataset.tone = k.error_if ? "warn" : tones[k.state] || "neutral";
+  const pill = element("span", labelOf(k), "pill");
+  pill.dataset.tone = recordedError(k) ? "bad" : tones[k.state] || "neutral";
   line.append(pill, element("strong", k.route || ""));
-  const parts = [line, describe(k), requestDetails(k), element("p", k.key_hash, "hash")];
   if (k.key_source) line.append(element("span", "from " + k.key_source, "note"));
-  if (note) parts.unshift(element("p", note, "done"));
-  const held = k.state === "unknown" || k.state === "in_progress";
-  if (held && proxy.readOnly()) parts.push(element("p", "Set control.token_file to resolve this key here.", "note"));
-  if (held && !proxy.readOnly()) {
-    const release = element("button", k.state === "unknown" ? "Not executed: release the key…" : "Release the key…", "danger");
-    release.type = "button";
-    release.addEventListener("click", () => confirmRelease([k], (done) => showResolved(k, done)));
-    parts.push(release);
+  if (previous) {
+    const change = element("span", "changed from “" + labelOf(previous) + "”, seen ", "note");
+    change.append(clockTime(new Date(proxy.now()).toISOString()));
+    line.append(change);
   }
-  if (k.state === "unknown" && !proxy.readOnly()) {
-    const executed = element("button", "Executed, response lost…");
-    executed.type = "button";
-    executed.addEventListener("click", () => confirmExecuted([k], (done) => showResolved(k, done)));
-    const advice = "To record a response, check in your service which client owns the item, and look up the key by its value and that client. "
-      + "A hash doesn't show who sent the request. If you can't look it up that way, as on a route that uses JWTs or fingerprints, "
-      + "mark it as executed with “Executed, response lost”.";
-    parts.push(byClient ? recordForm(k) : element("p", advice, "note"), executed);
-  }
+
   const raw = element("details");
   raw.append(element("summary", "Raw JSON"), element("pre", JSON.stringify(k, null, 2)));
-  byId("found").replaceChildren(...parts, raw);
+  const box = byId("found");
+  const hadFocus = box.contains(document.activeElement);
+  box.replaceChildren(line, shown.staleNote, shown.description, requestDetails(k), element("p", k.key_hash, "hash"), ...actions(k, byClient), raw);
+  if (hadFocus) box.focus({ preventScroll: true });
 }
 
-const get = (hash) => proxy.call("GET", "/api/keys/" + encodeURIComponent(hash));
+const get = (hash, signal) => proxy.call("GET", "/api/keys/" + encodeURIComponent(hash), undefined, signal);
 
-// showResolved fetches and shows a key after it was resolved.
-async function showResolved(k, note) {
-  showFound(await get(k.key_hash), { note });
-  byId("found").focus();
+// followKey reads the panel's key again. It rebuilds the panel only if the key has changed, which
+// preserves a response that the operator is entering.
+export async function followKey() {
+  const panel = shown;
+  if (!panel || panel.reading) return;
+  panel.reading = true;
+  const [{ value: k, reason }] = await Promise.allSettled([get(panel.key.key_hash, AbortSignal.timeout(readTimeout))]);
+  panel.reading = false;
+  if (panel !== shown) return;
+
+  setText(panel.staleNote, reason ? "These details may be out of date. " + reason.message : "");
+  if (reason) return;
+  if (!sameVersion(panel.key, k)) {
+    showFound(k, { byClient: panel.byClient, previous: panel.key });
+    return;
+  }
+  const description = describe(k);
+  if (description.textContent !== panel.description.textContent) panel.description.replaceChildren(...description.childNodes);
 }
 
 // showMatches shows the result of a lookup by key. If the value is ambiguous, the operator must choose.
@@ -141,9 +137,7 @@ function showMatches({ keys, ambiguous }, byClient) {
   } else {
     const title = keys.length > 1 ? "This value matches several keys" : "This route has more than one key source. Is this the key you mean?";
     box.replaceChildren(element("strong", title), ...keys.map((k) => {
-      const button = element("button", "From " + k.key_source + ": " + labels[k.state], "choice");
-      button.addEventListener("click", () => find(k.key_hash, byClient));
-      return button;
+      return button("From " + k.key_source + ": " + labelOf(k), "choice", () => find(k.key_hash, byClient));
     }));
   }
 }
@@ -171,7 +165,7 @@ export function setLookupRoutes(all) {
 
 // clearResult removes the result, and discards that of any lookup in progress.
 function clearResult() {
-  latestCall = undefined;
+  latestCall = shown = undefined;
   byId("found").replaceChildren();
   byId("found").removeAttribute("aria-busy");
 }
@@ -184,6 +178,7 @@ async function lookUp(call, show) {
   latestCall = call;
   const [{ value, reason }] = await Promise.allSettled([call]);
   if (call !== latestCall) return false;
+  shown = undefined;
   if (reason) box.replaceChildren(element("p", reason.message, "error"));
   else show(value);
   box.removeAttribute("aria-busy");

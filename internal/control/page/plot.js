@@ -5,7 +5,7 @@ import { seriesOf, span } from "./traffic.js";
 
 export const outcomes = [
   ["executed", "executed"], ["replayed", "replayed"], ["passed_through", "passed through"],
-  ["rejected", "rejected"], ["released", "released"], ["failed", "failed"],
+  ["rejected", "rejected"], ["released", "released"], ["failed", "no result"],
 ];
 
 const height = 150;

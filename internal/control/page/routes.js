@@ -14,7 +14,7 @@ function newCard() {
   card.match = element("p", "", "match");
   card.guarantee = element("div", "", "guarantee");
   card.svg = newPlot();
-  const caption = element("figcaption", "requests per second, by outcome");
+  const caption = element("figcaption", "requests per second; “executed” includes errors such as 500");
   const figure = element("figure");
   figure.append(caption, card.svg);
   const legend = element("table", "", "legend");

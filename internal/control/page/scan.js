@@ -1,6 +1,8 @@
 // A paginated background scan of the store for keys that are unknown or in flight.
 
-import { requestFields } from "./format.js";
+import { causeOf } from "./format.js";
+import { trackReferences } from "./references.js";
+import { matcher } from "./search.js";
 
 export const maxKeys = 1000; // the most keys that are listed, or resolved in one call
 
@@ -11,12 +13,12 @@ const pauseFactor = 19; // a pause, in multiples of its page's duration, for a d
 
 let partial; // results of the scan in progress
 let complete; // results of the last complete scan
-const shared = new Set(); // references seen on more than one key, kept while any unfinished key has them
 let inFlightAt = 0; // when that scan started listing in-flight keys
 let running; // promise of the scan in progress
-let failure; // error of the last scan
+let failure; // error of the last scan, until another one completes
 let nextScanAt = 0; // earliest start of the next scan
-let search = ""; // the text in the search box, in lowercase
+let search = ""; // the text in the search box
+let matches = matcher("");
 let searchEdits = 0; // number of changes to that text
 let searched = ""; // the search text, if it was unchanged throughout the last complete scan
 
@@ -26,22 +28,31 @@ export const selection = new Map();
 const sleep = (ms) => new Promise((done) => { setTimeout(done, ms); });
 const timestamp = (k) => Date.parse(k.since) || Number.MAX_SAFE_INTEGER; // as strings, ".5Z" would sort after ".51Z"
 const older = (a, b) => timestamp(a) - timestamp(b);
-const groupName = (k) => JSON.stringify([k.state, k.route, k.cause]);
+const groupName = (k) => JSON.stringify([k.state, k.route, causeOf(k)]);
 
 // add adds a key to the group for its state, route and cause. A large group keeps only its oldest
 // and newest keys and those that are selected or match the search, and counts the rest.
-function add(groups, k) {
+export function add(groups, k) {
   const name = groupName(k);
-  if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: k.cause || "unreadable", keys: new Map(), dropped: 0 });
+  if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: causeOf(k) || "unreadable", keys: new Map(), dropped: 0 });
   const group = groups.get(name);
   group.keys.set(k.key_hash, k); // a scan may return a key twice
   if (group.keys.size <= 4 * maxKeys) return;
   const all = [...group.keys.values()].sort(older);
   const middle = all.splice(maxKeys, all.length - 2 * maxKeys);
-  const matches = search ? middle.filter(matchesSearch).slice(0, maxKeys) : [];
-  const kept = new Set([...matches, ...middle.filter((k) => selection.has(k.key_hash))]);
+  const found = search ? middle.filter(matchesSearch).slice(0, maxKeys) : [];
+  const kept = new Set([...found, ...middle.filter((k) => selection.has(k.key_hash))]);
   group.dropped += middle.length - kept.size;
   group.keys = new Map([...all, ...kept].map((k) => [k.key_hash, k]));
+}
+
+// pruneSelection deselects the keys that a complete scan covers, but no longer found as the operator
+// saw them.
+export function pruneSelection(groups, isCovered) {
+  for (const [hash, k] of selection) {
+    const current = groups.get(groupName(k))?.keys.get(hash);
+    if (isCovered(k) && (!current || current.since !== k.since)) selection.delete(hash);
+  }
 }
 
 // run scans the store, unknown outcomes first. To limit the load on the store, a long scan pauses
@@ -50,7 +61,7 @@ async function run(call) {
   let busy = 0;
   const found = new Map();
   const edits = searchEdits;
-  const hashes = new Map(); // the first key with each reference
+  const references = trackReferences("unfinished");
   partial = found;
   let stateBegan;
   for (const state of ["unknown", "in_progress"]) {
@@ -64,19 +75,16 @@ async function run(call) {
       busy += took;
       for (const k of page.keys) {
         add(found, k);
-        if (!hashes.has(k.reference)) hashes.set(k.reference, k.key_hash);
-        if (k.reference && hashes.get(k.reference) !== k.key_hash) shared.add(k.reference);
+        references.see(k);
       }
       after = page.next && "&cursor=" + encodeURIComponent(page.next);
       if (after && page.keys.length < sparsePage && ++sparsePages > freePages) await sleep(pauseFactor * took);
     } while (after);
   }
   complete = found;
-  for (const reference of shared) if (!hashes.has(reference)) shared.delete(reference);
-  for (const [hash, k] of selection) {
-    const current = found.get(groupName(k))?.keys.get(hash);
-    if (!current || current.since !== k.since) selection.delete(hash); // no longer the request that the operator saw
-  }
+  failure = undefined;
+  references.finish();
+  pruneSelection(found, (k) => k.state !== "completed");
   searched = searchEdits === edits ? search : "";
   inFlightAt = stateBegan;
   nextScanAt = isSearching() ? 0 : performance.now() + 3 * busy;
@@ -86,14 +94,11 @@ async function run(call) {
 // in the background.
 export async function advanceScan(call) {
   if (failure?.status === 401) failure = undefined; // the user has entered a new token since then
-  if (!running && !failure && performance.now() >= nextScanAt) {
+  if (!running && performance.now() >= nextScanAt) {
     running = run(call).catch((error) => { failure = error; }).finally(() => { running = undefined; });
   }
   if (running) await Promise.race([running, sleep(1000)]);
-  if (!failure) return;
-  const error = failure;
-  failure = undefined;
-  throw error;
+  if (failure) throw failure;
 }
 
 // forget removes resolved keys from the results. If any group has dropped keys, it discards all
@@ -109,18 +114,18 @@ export function forget(keys) {
 // isComplete reports whether the results cover the whole store.
 export const isComplete = () => complete !== undefined;
 
-// sharedNote returns a warning if another key was seen with k's reference, or else "".
-export const sharedNote = (k) => (shared.has(k.reference) ? "Another key has this reference" : "");
-
 // setSearch sets the text that matchesSearch looks for.
 export function setSearch(text) {
-  search = text.trim().toLowerCase();
+  search = text.trim();
+  matches = matcher(search);
   searchEdits++;
   if (isSearching()) nextScanAt = 0;
 }
 
-// matchesSearch reports whether a key's hash or request details contain the search text.
-export const matchesSearch = (k) => !search || [k.key_hash, ...requestFields(k).map(([, value]) => value)].some((value) => value.toLowerCase().includes(search));
+export const searchText = () => search;
+
+// matchesSearch reports whether a key matches the search text.
+export const matchesSearch = (k) => matches(k);
 
 // isSearching reports whether matches may be missing until the next scan, because the last scan
 // dropped keys before the search text was entered.
@@ -129,15 +134,18 @@ export const isSearching = () => search !== "" && search !== searched && [...com
 // staleFor returns the age of the list of in-flight keys, in seconds.
 export const staleFor = () => (inFlightAt ? (performance.now() - inFlightAt) / 1000 : 0);
 
-// groupsOf returns the groups of keys in a state, largest first, as {route, cause, keys, count}.
-export function groupsOf(state) {
-  const found = [...(complete || partial)?.values() || []].filter((group) => group.state === state);
+// groupsOf returns the groups of unfinished keys in a state; see summarize.
+export const groupsOf = (state) => summarize(complete || partial, state);
+
+// summarize returns a scan's groups of keys in a state, largest first, as {route, cause, keys, count}.
+export function summarize(groups, state) {
+  const found = [...groups?.values() || []].filter((group) => group.state === state);
   return found.map((group) => ({ ...group, keys: [...group.keys.values()], count: group.keys.size + group.dropped }))
     .filter((group) => group.count > 0).sort((a, b) => b.count - a.count);
 }
 
-// oldest returns the keys in groups that satisfy matches, oldest first.
-export const oldest = (groups, matches = () => true) => groups.flatMap((group) => group.keys).filter(matches).sort(older);
+// oldest returns the keys in groups that satisfy keep, oldest first.
+export const oldest = (groups, keep = () => true) => groups.flatMap((group) => group.keys).filter(keep).sort(older);
 
 // total returns the number of keys in groups.
 export const total = (groups) => groups.reduce((sum, group) => sum + group.count, 0);

@@ -79,7 +79,9 @@ func TestDemoPayments(t *testing.T) {
 	status.click("#by-key button")
 	status.waitState("unknown")
 	status.click("#found details summary")
+	status.fill("#record-body", `{"paid": true}`)
 	status.click("#record button")
+	status.click("#confirm-yes")
 	status.waitState("completed")
 	b.click(".held button")
 	b.waitText("#lost-guarded ol", "201: idemproxy replayed the response that you recorded")
@@ -107,6 +109,7 @@ func TestDemoStream(t *testing.T) {
 	b := open(t, url, "/stream", "")
 	for i := range 2 {
 		b.waitText("#response", []string{"word by word", "I keep generating"}[i])
+		b.waitText("#state", "Streaming the response.") // a click does nothing while the page reconnects
 		b.click("#button")
 		b.waitText("#broken", fmt.Sprint(i+1))
 		b.screenshot(fmt.Sprint("demo-broken-", i))

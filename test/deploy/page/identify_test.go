@@ -45,9 +45,9 @@ func (p *proxy) loseResponseOf(t *testing.T, account, key, path, requestID, refe
 // search searches the unknown outcomes and waits until the only row contains want.
 func (b *tab) search(text, want string) {
 	b.t.Helper()
-	b.fill("#search", "matches nothing")
+	b.paste("#search", "matches nothing")
 	b.waitRows(0)
-	b.fill("#search", text)
+	b.paste("#search", text)
 	b.waitRows(1)
 	b.waitText("#keys", want)
 }
@@ -176,5 +176,5 @@ func TestResolutionNamesCause(t *testing.T) {
 	b.until(`document.querySelector('#keys tr').key.cause = "", true`) // as if it was listed before the cause was recorded
 	b.click("#release")
 	b.click("#confirm-yes")
-	b.waitText("#confirm-error", "the key has changed")
+	b.waitText("#resolved", "1 key had already changed.")
 }

@@ -72,7 +72,7 @@ func TestLookUpAndFree(t *testing.T) {
 	b.waitState("unknown") // the lookup result is still shown after signing in again
 	b.click("#found button.danger")
 	b.click("#confirm-yes")
-	b.waitText("#found .done", "Released 1 key")
+	b.waitText("#found-result", "Released 1 key")
 	b.waitState("no entry")
 	b.waitRows(0)
 	b.screenshot("freed")

@@ -94,7 +94,14 @@ func (u *upstream) serve(w http.ResponseWriter, r *http.Request) {
 	case kind == "gateway" && n == 1:
 		w.WriteHeader(http.StatusBadGateway)
 		return
-	case kind == "error":
+	case kind == "decline" && n == 1:
+		w.WriteHeader(http.StatusPaymentRequired)
+		return
+	case kind == "inside" && n == 1:
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, `{"error": "database is down"}`)
+		return
+	case kind == "error", kind == "crash" && n == 1:
 		w.WriteHeader(http.StatusInternalServerError)
 		return
 	case kind == "busy":

@@ -64,10 +64,10 @@ func TestReplayedErrorAndMissingReference(t *testing.T) {
 		p.mustSend(t, 201, "/pay", fmt.Sprint("pay-", i), "{}")
 	}
 	b.waitText("#warnings", "has had the route's reference")
-	b.waitText("#summary-unknown", "nothing to resolve")
+	b.waitText("#summary-errors", "not loaded")
 	p.mustSend(t, 500, "/pay", "error-1", "{}")
 	p.mustSend(t, 500, "/pay", "error-1", "{}")
-	b.waitText("#summary-unknown", "retries got recorded errors")
+	b.waitText("#summary-errors", "retries got some")
 	b.screenshot("replayed-error")
 }
 
@@ -77,7 +77,7 @@ func TestDataLoss(t *testing.T) {
 	p := start(t, setup{upstream: u.URL, routes: routes, store: `{type: redis, key_prefix: "idem:", redis: {url: "` + redis.URL() + `/0"}}`})
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
-	b.waitText("#summary-unknown", "nothing to resolve")
+	b.waitText("#summary-unknown .value", "0")
 	if !testenv.Poll(time.Minute, func() bool { return strings.Contains(fmt.Sprint(redis.Do("KEYS", "*")), ".marker.") }) {
 		t.Fatal("the proxy wrote no marker")
 	}

@@ -91,7 +91,7 @@ func TestRecordResponse(t *testing.T) {
 	t.Parallel()
 	u := newUpstream(t)
 	p := start(t, setup{upstream: u.URL, routes: routes})
-	b := open(t, p.control, "/", unauthorized+`|network: Failed to load resource: the server responded with a status of 400 \(Bad Request\)`)
+	b := open(t, p.control, "/", unauthorized)
 	p.mustSend(t, 502, "/api/orders/1", "drop-1", "{}")
 	// the list is sorted by claim time, which has millisecond resolution
 	time.Sleep(2 * time.Millisecond)
@@ -136,7 +136,10 @@ func TestRecordResponse(t *testing.T) {
 	b.checkAccessibility("record")
 	b.press("Tab")
 	b.press("Enter")
-	b.waitText("#found .done", "Recorded")
+	b.until("document.activeElement.id === 'confirm-no'")
+	b.press("Tab")
+	b.press("Enter")
+	b.waitText("#found-result", "Recorded")
 	b.waitState("completed")
 	b.waitRows(1)
 	if status, replayed := p.send(t, "/api/orders/1", "drop-2", "{}"); status != 201 || !replayed || u.executed("drop-2") != 1 {

@@ -51,7 +51,9 @@ func TestSharedReference(t *testing.T) {
 	b.waitText("#found", "req-acme")
 	b.click("#found summary")
 	b.waitText("#record", "First check in your service")
+	b.fill("#record-body", "{}")
 	b.click("#record button")
+	b.click("#confirm-yes")
 	b.waitState("completed")
 	b.click("#details") // the stranger's key is still held
 	b.waitState("unknown")

@@ -75,7 +75,7 @@ func TestKeyboardAndNames(t *testing.T) {
 		order = append(order, at)
 	}
 	// Each route card has one tab stop, for its settings. The list of keys is a single tab stop.
-	want := []string{"undefined button", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "key-route", "key", "X-Account", "X-Tenant", "by-key button", "hash", "by-hash button", "undefined button", "undefined button", "undefined button"}
+	want := []string{"undefined button", "undefined button", "load-errors", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "key-route", "key", "X-Account", "X-Tenant", "by-key button", "hash", "by-hash button", "undefined button", "undefined button", "undefined button"}
 	if !slices.Equal(order, want) {
 		t.Errorf("tab order:\n%q, want\n%q", order, want)
 	}
@@ -95,7 +95,7 @@ func TestKeyboardAndNames(t *testing.T) {
 	b.until("document.activeElement.id === 'confirm-no'") // Cancel has the initial focus
 	b.press("Tab")
 	b.press("Enter")
-	b.waitText("#found .done", "Released 1 key")
+	b.waitText("#found-result", "Released 1 key")
 
 	b.checkNames(t)
 	b.setDarkMode(true)
@@ -125,7 +125,7 @@ func (b *tab) checkNames(t *testing.T) {
 		}
 	}
 	for _, want := range []string{
-		"heading idemproxy", "heading Traffic", "heading payments", "region Traffic", "region Look up a key", "region Unknown outcomes", "region In flight", "region Summary",
+		"heading idemproxy", "heading Traffic", "heading payments", "region Traffic", "region Look up a key", "region Failed operations", "region In flight", "region Summary",
 		"textbox The key_hash from an error response or a log line", "button Sign out",
 		"rowheader executed", "columnheader Per sec.",
 	} {

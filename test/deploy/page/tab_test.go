@@ -14,6 +14,7 @@ import (
 
 	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/cdproto/log"
 	"github.com/chromedp/cdproto/network"
 	"github.com/chromedp/cdproto/page"
@@ -161,6 +162,13 @@ func (b *tab) fill(selector, text string) {
 	b.t.Helper()
 	js[bool](b, "document.querySelector("+quote(selector)+").select() || true")
 	b.do(chromedp.SendKeys(chromedp.CSS(selector), text))
+}
+
+// paste is like fill, but inserts the text in one step, including characters that have no key.
+func (b *tab) paste(selector, text string) {
+	b.t.Helper()
+	js[bool](b, "((e) => (e.focus(), e.select(), true))(document.querySelector("+quote(selector)+"))")
+	callCDP(b, input.InsertText, input.InsertTextParams{Text: text})
 }
 
 // signIn enters the token and waits for the page to load.
