@@ -34,7 +34,15 @@ optional() {
 	fi
 }
 
-tools=$(scripts/conda-env.sh actionlint=1.7.12 shellcheck=0.11.0) && PATH=$tools:$PATH
+# npm ignores whatever was published after the date, which also pins the packages' own dependencies.
+javascript() {
+	local modules=$root/.cache/eslint/node_modules
+	optional npm install --loglevel error --before 2027-01-01 --no-audit --no-fund --no-save --ignore-scripts --prefer-offline \
+		--cache .cache/npm --prefix .cache/eslint eslint@10.17.0 @eslint/js@10.0.1 globals@17.15.1 || return
+	NODE_PATH=$modules optional "$modules/.bin/eslint" --config tools/eslint.config.cjs --max-warnings 0 internal/control/page
+}
+
+tools=$(scripts/conda-env.sh actionlint=1.7.12 shellcheck=0.11.0 nodejs=26.10.0) && PATH=$tools:$PATH
 
 check 'go mod tidy' tidy
 check gofumpt formatted
@@ -44,5 +52,6 @@ check 'go vet for macOS' vet_for darwin arm64
 check 'alerts and dashboard queries' optional promtool check rules --lint-fatal deploy/prometheus/rules.yaml internal/metrics/testdata/dashboard_queries.yaml
 check 'tests of the alerts' optional promtool test rules deploy/prometheus/rules_test.yaml
 check 'GitHub workflows' optional actionlint .github/workflows/*.yaml
+check ESLint javascript
 check 'shell scripts' optional shellcheck --severity=warning .ci/run scripts/*.sh test/*/*/*.sh test/deploy/rigs/*/*.sh deploy/*/*.sh
 [ -z "$failed" ] || { echo "lint: FAILED:${failed#,}" >&2; exit 1; }
