@@ -14,10 +14,8 @@ import (
 	"time"
 	"unicode"
 
-	textunicode "golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
-
 	"idemproxy/internal/dedup"
+	"idemproxy/internal/setting"
 )
 
 // An Outcome is an operator's finding about a request, as written in the outcome column and the
@@ -117,11 +115,7 @@ const maxRowErrors = 20
 // It accepts what spreadsheets produce: UTF-8 or UTF-16, any line ends, semicolons or tabs as
 // separators, lines above the header, empty or short rows, and added or reordered columns.
 func ReadCSV(data []byte) ([]Row, error) {
-	data, _, err := transform.Bytes(textunicode.BOMOverride(transform.Nop), data)
-	if err != nil {
-		return nil, err
-	}
-	in, err := newTableReader(string(data))
+	in, err := newTableReader(string(setting.ToUTF8(data)))
 	if err != nil {
 		return nil, err
 	}
