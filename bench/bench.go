@@ -89,7 +89,7 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 	b.busy = busy()
 	fmt.Printf("Background CPU usage: %.0f%%\n", b.busy*100)
 	for _, s := range b.subjects {
-		if s.idle, err = s.proxy.memory("VmRSS"); err != nil {
+		if s.idle, err = s.proxy.Memory("VmRSS"); err != nil {
 			return err
 		}
 	}

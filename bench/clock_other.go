@@ -2,10 +2,7 @@
 
 package main
 
-import (
-	"errors"
-	"time"
-)
+import "time"
 
 // The benchmark requires Linux. These fallbacks let the package and its unit tests build elsewhere.
 
@@ -19,5 +16,3 @@ func (*preciseTimer) sleepUntil(due time.Time) error {
 	time.Sleep(time.Until(due))
 	return nil
 }
-
-func cpuClock(int) (time.Duration, error) { return 0, errors.ErrUnsupported }

@@ -44,9 +44,9 @@ func (u usage) per(n float64) usage { return usage{u.cpu / n, u.commands / n, u.
 // usageDuring returns the work that the server does while run runs.
 func usageDuring(ctx context.Context, server *process, run func() error) (usage, error) {
 	before, err1 := redisDo(ctx, server.addr, "INFO all")
-	cpuBefore, err2 := server.cpuTime()
+	cpuBefore, err2 := server.CPUTime()
 	err3 := run()
-	cpuAfter, err4 := server.cpuTime()
+	cpuAfter, err4 := server.CPUTime()
 	after, err5 := redisDo(ctx, server.addr, "INFO all")
 	growth := func(label string) float64 { return float64(numberAfter(after, label) - numberAfter(before, label)) }
 	return usage{
@@ -181,7 +181,7 @@ func (f *fleet) measureIdle(ctx context.Context, server *process, sidecars []*su
 	}
 	memory := make([]float64, len(sidecars))
 	for i, s := range sidecars {
-		if memory[i], err = s.proxy.memory("VmRSS"); err != nil {
+		if memory[i], err = s.proxy.Memory("VmRSS"); err != nil {
 			return err
 		}
 	}

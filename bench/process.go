@@ -3,13 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"os"
 	"path/filepath"
-	"regexp"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -50,52 +44,4 @@ func start(ctx context.Context, dir, addr string, cred *syscall.Credential, serv
 func (p *process) stop() {
 	// not SIGTERM, which makes PostgreSQL wait for its clients to disconnect
 	p.Stop(syscall.SIGINT, 10*time.Second)
-}
-
-// stat returns the fields of /proc/PID/stat that follow the command name.
-func stat(pid int) ([]string, error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return nil, err
-	}
-	return strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:])), nil
-}
-
-// cpuTime returns the user and system CPU time of the process and its children, including the
-// children that have exited.
-func (p *process) cpuTime() (time.Duration, error) {
-	pid := p.Cmd.Process.Pid
-	fields, err := stat(pid)
-	if err != nil {
-		return 0, fmt.Errorf("CPU time of %s: %w", p.name, err)
-	}
-	total, err1 := cpuClock(pid)
-	user, err2 := strconv.ParseInt(fields[13], 10, 64)   // cutime
-	system, err3 := strconv.ParseInt(fields[14], 10, 64) // cstime
-	if err := errors.Join(err1, err2, err3); err != nil {
-		return 0, fmt.Errorf("CPU time of %s: %w", p.name, err)
-	}
-	for _, child := range testenv.Children(pid) {
-		d, _ := cpuClock(child) // zero if the child has just exited
-		total += d
-	}
-	return total + time.Duration(user+system)*10*time.Millisecond, nil // USER_HZ is 100 on Linux
-}
-
-// memory returns the resident memory of the process and its children, in MiB. Set field to "VmRSS"
-// for current usage or "VmHWM" for peak usage.
-func (p *process) memory(field string) (mib float64, err error) {
-	for _, pid := range append(testenv.Children(p.Cmd.Process.Pid), p.Cmd.Process.Pid) {
-		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		if err != nil {
-			return 0, fmt.Errorf("memory of %s: %w", p.name, err)
-		}
-		found := regexp.MustCompile(field + `:\s+(\d+) kB`).FindSubmatch(text)
-		if found == nil {
-			return 0, fmt.Errorf("memory of %s: no %s", p.name, field)
-		}
-		kib, _ := strconv.ParseFloat(string(found[1]), 64)
-		mib += kib / 1024
-	}
-	return mib, nil
 }

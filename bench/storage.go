@@ -89,7 +89,7 @@ func (b *bench) measureGrowth(ctx context.Context, s *subject, r *response) (foo
 }
 
 func residentSize(_ context.Context, s *subject) (float64, error) {
-	mib, err := s.proxy.memory("VmHWM")
+	mib, err := s.proxy.Memory("VmHWM")
 	return mib * (1 << 20), err
 }
 

@@ -132,13 +132,13 @@ func (s *subject) payments() (n int) {
 // cpuTimes returns the CPU time that the proxy and the store's servers have used so far.
 func (s *subject) cpuTimes() (proxy, store time.Duration, err error) {
 	for _, server := range s.servers {
-		d, err := server.cpuTime()
+		d, err := server.CPUTime()
 		if err != nil {
 			return 0, 0, err
 		}
 		store += d
 	}
-	proxy, err = s.proxy.cpuTime()
+	proxy, err = s.proxy.CPUTime()
 	return proxy, store, err
 }
 

@@ -30,7 +30,7 @@ func (b *bench) throughputTable() (string, error) {
 		if s.remote {
 			continue
 		}
-		peak, err := s.proxy.memory("VmHWM")
+		peak, err := s.proxy.Memory("VmHWM")
 		if err != nil {
 			return "", err
 		}
