@@ -12,10 +12,10 @@ ARGS  :=
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # several targets write bin/idemproxy
-.PHONY: help run build install image test lint vulncheck fmt generate chaos fuzz clients bench fault-table dist release clean
+.PHONY: help run build install image test lint vulncheck fmt generate chaos fuzz clients bench bench-features fault-table dist release clean
 
 help:
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 run: bin/idemproxy ## build and run the demo, a sample payments API behind the proxy
 	bin/idemproxy demo
@@ -83,6 +83,9 @@ CADDY := 2.11.9
 
 bench: .cache/caddy-$(CADDY)/caddy ## benchmark against other proxies, and update the performance page
 	PATH="$(CURDIR)/$(<D):$$PATH" scripts/services.sh performance go run ./bench $(or $(ARGS),-write)
+
+bench-features: ## measure what each feature costs
+	scripts/services.sh stores go run ./bench/features $(ARGS)
 
 fault-table: .cache/caddy-$(CADDY)/caddy ## count the operations that faults cost, and update the fault table
 	PATH="$(CURDIR)/$(<D):$$PATH" scripts/services.sh bench go run ./bench/faults $(or $(ARGS),-write)

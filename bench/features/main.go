@@ -1,0 +1,100 @@
+// Command features measures what each of idemproxy's features costs, at two sizes a factor of ten
+// apart, and prints a table. It drives the real binary as a user does. See the README in this
+// directory.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"syscall"
+
+	"idemproxy/test/support/testenv"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	err := run(ctx, os.Args[1:], os.Stdout)
+	stop()
+	if err != nil && !errors.Is(err, flag.ErrHelp) {
+		fmt.Fprintln(os.Stderr, "features:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, args []string, out io.Writer) error {
+	flags := flag.NewFlagSet("features", flag.ContinueOnError)
+	program := flags.String("program", "", "the idemproxy `binary` to measure (default: build the current source)")
+	only := flags.String("only", "", "measure only the features whose names match this `regexp`")
+	scale := flags.Float64("scale", 1, "multiply every size by this `factor`")
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+	if flags.NArg() > 0 {
+		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
+	}
+	if !(*scale > 0) {
+		return errors.New("-scale must be positive")
+	}
+	chosen, err := choose(*only)
+	if err != nil {
+		return err
+	}
+
+	if *program == "" {
+		*program, err = testenv.Binary()
+	} else {
+		*program, err = filepath.Abs(*program)
+	}
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprint(out, tableHeader)
+	for _, f := range chosen {
+		small := max(1, int(float64(f.size)**scale))
+		for _, size := range []int{small, 10 * small} {
+			r, err := measure(ctx, *program, f, size)
+			if err != nil {
+				return fmt.Errorf("%s, %d %s: %w", f.name, size, f.unit, err)
+			}
+			fmt.Fprint(out, tableRow(f, size, r))
+		}
+	}
+	return nil
+}
+
+// choose returns the features whose names match a regular expression.
+func choose(only string) (chosen []feature, err error) {
+	pattern, err := regexp.Compile(only)
+	if err != nil {
+		return nil, fmt.Errorf("-only: %w", err)
+	}
+	var names []string
+	for _, f := range features() {
+		names = append(names, f.name)
+		if pattern.MatchString(f.name) {
+			chosen = append(chosen, f)
+		}
+	}
+	if chosen == nil {
+		return nil, fmt.Errorf("-only: no feature matches %q; the names are %v", only, names)
+	}
+	return chosen, nil
+}
+
+// measure measures a feature at one size, with its own processes and files.
+func measure(ctx context.Context, program string, f feature, size int) (result, error) {
+	l, err := newLab(ctx, program)
+	if err != nil {
+		return result{}, err
+	}
+	defer l.close()
+	return f.measure(l, size)
+}
