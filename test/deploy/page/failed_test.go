@@ -86,7 +86,7 @@ func TestRecordedErrors(t *testing.T) {
 
 func testRecordedErrors(t *testing.T, store string) {
 	u := newUpstream(t)
-	p := start(t, setup{upstream: u.URL, store: store, routes: strings.Replace(referenceRoutes, "}}]", "}, error_if: [{json: /error}]}]", 1)})
+	p := start(t, setup{upstream: u.URL, store: store, routes: referenceRoutes})
 	for i := range 20 {
 		p.wantRetry(t, u, fmt.Sprintf("crash-%02d", i), 500, 1)
 	}

@@ -99,7 +99,7 @@ func (u *upstream) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	case kind == "inside" && n == 1:
 		w.Header().Set("Content-Type", "application/json")
-		fmt.Fprint(w, `{"error": "database is down"}`)
+		fmt.Fprint(w, `{"jsonrpc": "2.0", "id": 1, "error": {"code": -32603, "message": "database is down"}}`)
 		return
 	case kind == "error", kind == "crash" && n == 1:
 		w.WriteHeader(http.StatusInternalServerError)

@@ -157,6 +157,33 @@ func TestLostReply(t *testing.T) {
 	}
 }
 
+// A release that the store may not have applied is uncertain too, until the key can be read.
+func TestStoreFailsDuringRelease(t *testing.T) {
+	t.Parallel()
+	u, redis := newUpstream(t), testenv.StartRedis(t, "--appendonly", "yes", "--appendfsync", "always")
+	p := start(t, setup{upstream: u.URL, routes: referenceRoutes, store: `{type: redis, key_prefix: "idem:", redis: {url: "` + redis.URL() + `/0"}}`})
+	p.wantRetry(t, u, "drop-1", 502, 1)
+	b := open(t, p.control, "/#token="+token, networkError)
+	b.waitRows(1)
+	b.click("#keys input")
+	b.click("#release")
+	redis.Kill()
+	b.click("#confirm-yes")
+	b.waitText("#resolved", "The result is uncertain. The store is unavailable.")
+	b.waitText("#resolved li", "can't be read yet")
+	b.waitText("#keys-note", "Could not list keys.")
+
+	redis.Restart()
+	b.waitText("#resolved li", "unchanged so far")
+	b.waitText("#keys-note", "1 outcome is unknown.")
+	p.wantRetry(t, u, "drop-1", 409, 1)
+	b.click("#release")
+	b.click("#confirm-yes")
+	b.waitText("#resolved [data-tone=good]", "Released 1 key.")
+	b.waitText("#resolved [data-tone=warn]", "now released")
+	p.wantRetry(t, u, "drop-1", 201, 2)
+}
+
 // The details of a key follow it through a release and a retry, and offer nothing for a success.
 func TestPanelFollowsKey(t *testing.T) {
 	t.Parallel()

@@ -67,12 +67,13 @@ func captureDemo(t *testing.T) []byte {
 
 // captureStatusPage captures the status page after about 55 seconds of varying traffic.
 func captureStatusPage(t *testing.T) []byte {
+	const payment = `{"ref": "ORDER-1"}`
 	u := newUpstream(t)
 	twoRoutes := strings.Join(strings.Split(routes, "\n")[:3], "\n")
 	p := start(t, setup{upstream: u.URL, routes: strings.Replace(twoRoutes, "ttl: 24h", "ttl: 24h, reference: {json: /ref}", 1)})
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
-	p.mustSend(t, 201, "/api/payments", "pay", "{}")
+	p.mustSend(t, 201, "/api/payments", "pay", payment)
 	end := make(chan struct{})
 	var all sync.WaitGroup
 	all.Go(func() {
@@ -82,10 +83,10 @@ func captureStatusPage(t *testing.T) []byte {
 				return
 			case <-time.After(time.Duration(60+40*(i/50%3)) * time.Millisecond):
 			}
-			p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
+			p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), payment)
 			switch i % 10 {
 			case 0, 3:
-				p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), "{}")
+				p.mustSend(t, 201, "/api/payments", fmt.Sprint("pay-", i), payment)
 			case 5:
 				p.mustSend(t, 201, "/api/orders/1", "", "{}")
 			case 6:
