@@ -1,6 +1,7 @@
 package config
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -44,6 +45,28 @@ func TestShippedConfigsAreStrict(t *testing.T) {
 			if excused := strings.Contains(string(text), "fails `validate --strict`"); excused != (len(warnings) > 0) {
 				t.Errorf("%s: says that it fails validate --strict: %t; got warnings %v", file, excused, warnings)
 			}
+		}
+	}
+}
+
+// A reference is logged, and must be a value that the service stores, so no file that users copy
+// from may use the key as one, even in a comment.
+func TestShippedFilesDoNotUseKeyAsReference(t *testing.T) {
+	keyAsReference := regexp.MustCompile(`(?i)reference[: {_]+header[:=, ]+(value: )?"?idempotency-key`)
+	repository := os.DirFS("../..")
+	for _, root := range []string{"README.md", "configs", "deploy", "docs"} {
+		err := fs.WalkDir(repository, root, func(name string, entry fs.DirEntry, err error) error {
+			if err != nil || entry.IsDir() {
+				return err
+			}
+			text, err := fs.ReadFile(repository, name)
+			if match := keyAsReference.Find(text); match != nil {
+				t.Errorf("%s has %s", name, match)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
 	}
 }

@@ -520,10 +520,11 @@ func TestEditingRules(t *testing.T) {
 	p.paste(t)
 	p.addIdentity(t)
 	publishProxy(t, p)
+	p.edit(t, p.rules(), `\{json: /order_no}`, "{query: id}")
 	p.up(t)
 	p.holdKey(t)
 	if listed := run(t, p.follow(t, guide, "--failed")); !strings.Contains(listed, heldKey) {
-		t.Errorf("the list doesn't show the client's key:\n%s", listed)
+		t.Errorf("the list doesn't show the reference:\n%s", listed)
 	}
 	validate := func() *exec.Cmd { return p.shell(find(t, guide.block(t, "--strict --check-store"), ".*validate.*")) }
 	awaitReload := func(result string) {

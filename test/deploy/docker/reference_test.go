@@ -70,6 +70,7 @@ func (p *project) unknownAfter(t *testing.T, args ...string) int {
 func TestFileStoreAndVariables(t *testing.T) {
 	parallel(t)
 	p := newFileStoreProject(t)
+	p.edit(t, "compose.yaml", "REFERENCE_JSON: .*", "REFERENCE_QUERY: id")
 	p.up(t)
 	p.holdKey(t)
 	if p.unknownAfter(t, "up", "-d") > 0 {

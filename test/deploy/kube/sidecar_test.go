@@ -43,6 +43,7 @@ func TestSidecarRollouts(t *testing.T) {
 	n.step("restart with a sleep instead of the preStop endpoint", func(n *namespace) {
 		patch := dir + "/sidecar-patch.yaml"
 		write(n.t, patch, replace(n.t, read(n.t, patch), "httpGet: {path: /prestop, port: 19090}", "sleep: {seconds: 5}"))
+		edit(n.t, patch, "          env:\n", "          env:\n            - {name: IDEMPROXY_DEFAULTS_REFERENCE_QUERY, value: id}\n")
 		n.deployShop("apply", "--kustomize", dir)
 		result := n.underLoad("shop", traffic.Options{Slowest: slowest}, func(*traffic.Load) { n.restart("deployment/shop"); n.restart("deployment/shop") })
 		if result.Unknown == 0 || result.Duplicates > 0 {
