@@ -1,9 +1,10 @@
 # Two idemproxy instances in front of an upstream, sharing one PostgreSQL database:
 #
+#   deploy/docker/create-secrets.sh
 #   docker compose -p idemproxy-example-postgres -f deploy/docker/compose.postgres.yaml up
 #
-# See compose.ha.yaml for comments on the common parts. Replace the passwords in secrets/ first:
-# the ones in this repository are public.
+# The first command saves a random password in secrets/, and is needed only once. See compose.ha.yaml
+# for comments on the common parts.
 #
 # To adapt it, copy this directory, and rename this file to compose.yaml, which Compose reads by default.
 # Deploy your copy with `./redeploy.sh app`, because `up -d` would interrupt the running requests.
@@ -107,6 +108,6 @@ networks:
 volumes:
   postgres: {}
 
-secrets:
+secrets: # ./create-secrets.sh creates these files
   postgres-url: {file: ./secrets/postgres-url}
   postgres-password: {file: ./secrets/postgres-password}

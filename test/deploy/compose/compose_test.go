@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -45,7 +46,24 @@ func load(t *testing.T, files []string) *types.Project {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	if len(project.Secrets) > 0 {
+		dir := createSecrets(t)
+		for name, secret := range project.Secrets {
+			secret.File = filepath.Join(dir, strings.TrimPrefix(secret.File, project.WorkingDir))
+			project.Secrets[name] = secret
+		}
+	}
 	return project
+}
+
+// createSecrets runs a copy of create-secrets.sh, and returns the copy's directory.
+func createSecrets(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	run(t, exec.Command("cp", dockerDir+"create-secrets.sh", dir))
+	run(t, exec.Command(dir+"/create-secrets.sh"))
+	return dir
 }
 
 func eachProject(t *testing.T, test func(t *testing.T, p *types.Project)) {
@@ -326,8 +344,21 @@ func TestStoresAreDurable(t *testing.T) {
 	if !slices.Equal(given, []string{"POSTGRES_PASSWORD_FILE=/run/secrets/postgres-password"}) {
 		t.Errorf("the password comes from %q", given)
 	}
-	password := strings.TrimSpace(read(t, dockerDir+"secrets/postgres-password"))
-	if url := read(t, dockerDir+"secrets/postgres-url"); !strings.Contains(url, ":"+password+"@postgres:5432/idemproxy") {
+}
+
+func TestSecretsAreCreatedAndPrivate(t *testing.T) {
+	if shipped := run(t, exec.Command("git", "ls-files", dockerDir+"secrets")); shipped != "" {
+		t.Errorf("the repository has secrets:\n%s", shipped)
+	}
+
+	dir := createSecrets(t)
+	if info, err := os.Stat(dir + "/secrets"); err != nil || info.Mode().Perm() != 0o700 {
+		t.Errorf("got %v, %v, want a private directory", info, err)
+	}
+	run(t, exec.Command("git", "init", dir))
+	run(t, exec.Command("git", "-C", dir, "check-ignore", "secrets/postgres-password"))
+	password := strings.TrimSpace(read(t, dir+"/secrets/postgres-password"))
+	if url := read(t, dir+"/secrets/postgres-url"); !strings.Contains(url, ":"+password+"@postgres:5432/idemproxy") {
 		t.Error("postgres-url and postgres-password have different passwords")
 	}
 }

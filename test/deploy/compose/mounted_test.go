@@ -76,7 +76,7 @@ func TestProxyConfigIsValid(t *testing.T) {
 			t.Error(out)
 		}
 		out = runProxy(t, p, s, "explain", "POST", "/payments", "-H", "Idempotency-Key: order-1")
-		if !strings.Contains(out, "POST /payments: route default") || strings.Contains(out, "change-me") {
+		if !strings.Contains(out, "POST /payments: route default") || strings.Contains(out, "postgres://idemproxy:") {
 			t.Error(out)
 		}
 		if url := *s.Environment["IDEMPROXY_UPSTREAM_URL"]; url != "http://app:3000" {

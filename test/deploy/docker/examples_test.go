@@ -128,6 +128,28 @@ func TestPostgres(t *testing.T) {
 	t.Run("kill PostgreSQL", func(t *testing.T) { p.testStoreOutage(t, "postgres") })
 }
 
+// The example doesn't start until its user has created a password, which no other copy shares.
+func TestPostgresPassword(t *testing.T) {
+	parallel(t)
+	p := newProject(t, "compose.postgres.yaml")
+	file := filepath.Join(p.dir, "secrets/postgres-password")
+	other := read(t, file)
+	check(t, os.RemoveAll(filepath.Dir(file)))
+	wantExit(t, p.command("docker", "compose", "up", "--detach", "--wait"), 1, "secrets/postgres-")
+
+	run(t, p.shell("umask 077 && ./create-secrets.sh"))
+	password := read(t, file)
+	if password == other || len(password) < 32 {
+		t.Errorf("got the passwords %q and %q, want long random ones", password, other)
+	}
+	wantExit(t, p.command("./create-secrets.sh"), 1, "already exists")
+	if read(t, file) != password {
+		t.Error("the second run changed the password")
+	}
+	p.up(t)
+	p.compose(t, "exec", "-T", "idemproxy", "/idemproxy", "keys", "list")
+}
+
 func (p *project) testReload(t *testing.T) {
 	p.edit(t, "config/idemproxy.yaml", `(?m)^routes:\n`, "routes:\n  - {name: refunds, path: /refunds}\n")
 	testenv.Eventually(t, "every proxy requires a key on the new route", func() bool {

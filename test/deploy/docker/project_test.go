@@ -109,13 +109,15 @@ type project struct {
 // bothProxies returns the services of the two instances.
 func (p *project) bothProxies() []string { return []string{p.proxy, p.proxy + "-2"} }
 
-// copyExamples returns a project whose directory is a copy of deploy/docker.
+// copyExamples returns a project whose directory is a copy of deploy/docker, with new secrets.
 func copyExamples(t *testing.T) *project {
 	t.Helper()
 	p := openProject(t)
 	for from, to := range map[string]string{"docker": ".", "prometheus": "../prometheus", "grafana": "../grafana"} {
 		check(t, os.CopyFS(filepath.Join(p.dir, to), os.DirFS(filepath.Join(root, "deploy", from))))
 	}
+	check(t, os.RemoveAll(filepath.Join(p.dir, "secrets"))) // from running the example in the checkout
+	run(t, p.command("./create-secrets.sh"))
 	return p
 }
 
