@@ -15,7 +15,7 @@ const (
 	// maxExtraWait is how much the limit may exceed the delay, so that a pause of 15s fits a
 	// gateway's timeout of 60s.
 	maxExtraWait = 25 * time.Second
-	// fixedWait is the limit if the window is fixed.
+	// fixedWait is the limit if the window is fixed, and in a Limiter.
 	fixedWait = 30 * time.Second
 )
 
@@ -43,6 +43,12 @@ func (d *Delay) Block(began time.Time) {
 // Join adds a request for the key to q, and returns its Turn and the time at which it must stop
 // waiting.
 func (d *Delay) Join(q *Queue) (_ *Turn, deadline time.Time) {
+	deadline = d.enqueue(q)
+	return q.Join(d.since), deadline
+}
+
+// enqueue notes that the key waits for a turn in q, and returns when it must stop waiting.
+func (d *Delay) enqueue(q *Queue) (deadline time.Time) {
 	d.queuedSince = cmp.Or(d.queuedSince, time.Now())
 	d.since = cmp.Or(d.since, d.queuedSince)
 	limit := fixedWait
@@ -50,7 +56,7 @@ func (d *Delay) Join(q *Queue) (_ *Turn, deadline time.Time) {
 		blocked := d.queuedSince.Sub(d.since) - d.queued
 		limit = min(waitFactor*blocked, blocked+maxExtraWait)
 	}
-	return q.Join(d.since), d.queuedSince.Add(limit - d.queued)
+	return d.queuedSince.Add(limit - d.queued)
 }
 
 // maxDelays limits a DelayCache to about 1.5 MiB.

@@ -1,0 +1,130 @@
+package backlog
+
+import (
+	"hash/maphash"
+	"math"
+	"time"
+)
+
+// unlimited is the size of a Limiter's window while no limit applies.
+const unlimited = math.MaxInt
+
+// A Limiter keeps a traffic spike from overrunning a service whose capacity is not declared. Every
+// new key takes a Slot, but waits for it only while the service's rejections have set a limit;
+// learn.go has the rules. A Limiter is safe for concurrent use.
+type Limiter struct {
+	queue  *Queue // its mutex also protects the fields below
+	seed   maphash.Seed
+	report func(old, current Limit)
+
+	limit Limit
+	sent  int // requests that the service has not finished
+	learner
+}
+
+// A Limit describes what a Limiter has learned. The zero value means that no limit applies.
+type Limit struct {
+	Size  int // concurrent requests; the window is larger while it tests for more capacity
+	Since time.Time
+}
+
+// NewLimiter returns a Limiter without a limit. It calls report whenever its Limit changes. That
+// function must not block or call the Limiter.
+func NewLimiter(report func(old, current Limit)) *Limiter {
+	return &Limiter{queue: NewQueue(unlimited), seed: maphash.MakeSeed(), report: report}
+}
+
+// Limit returns the current limit.
+func (l *Limiter) Limit() Limit {
+	l.queue.mu.Lock()
+	defer l.queue.mu.Unlock()
+	return l.limit
+}
+
+// A Slot is a request's Turn in a Limiter. Its holder must call End once.
+type Slot struct {
+	Turn
+	limiter *Limiter
+	traits  traits
+
+	// These fields are set by Send.
+	sent    time.Time
+	others  int // the requests that the service had at that time
+	limited bool
+}
+
+// Join adds a request for a key with the given Delay, and returns its Slot and the time at which it
+// must stop waiting. A request that is unlike the rejected ones never waits.
+func (l *Limiter) Join(d *Delay, source Source) (_ *Slot, deadline time.Time) {
+	q := l.queue
+	deadline = d.enqueue(q)
+	s := &Slot{Turn: Turn{queue: q, since: d.since, begun: make(chan struct{})}, limiter: l, traits: source.traits(l.seed)}
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.add(&s.Turn)
+	if s.window == nil && !l.scope.has(s.traits) {
+		q.beginTurn(&s.Turn)
+	}
+	return s, deadline
+}
+
+// Send notes that the request is being forwarded. If its turn has not begun, it begins now.
+func (s *Slot) Send() {
+	l := s.limiter
+	l.queue.mu.Lock()
+	defer l.queue.mu.Unlock()
+	if s.window == nil {
+		l.queue.beginTurn(&s.Turn)
+	}
+
+	s.sent = time.Now()
+	s.others = l.sent
+	s.limited = l.limit.Size > 0
+	l.sent++
+	l.sinceRejection++
+}
+
+// End ends the request's turn, or gives up its position.
+func (s *Slot) End(r Result) {
+	l := s.limiter
+	l.queue.mu.Lock()
+	defer l.queue.mu.Unlock()
+	if !s.sent.IsZero() {
+		l.sent--
+		l.learn(s, r)
+	}
+	l.queue.end(&s.Turn, r)
+}
+
+// setLimit sets the limit and the window to size, or removes the limit if size is 0.
+func (l *Limiter) setLimit(size int) {
+	old := l.limit
+	l.limit.Size = size
+	l.queue.window.size = size
+	switch {
+	case size == 0:
+		l.limit = Limit{}
+		l.queue.window.size = unlimited
+	case old.Size == 0:
+		l.limit.Since = time.Now()
+	}
+
+	if size != old.Size {
+		l.report(old, l.limit)
+	}
+}
+
+// schedule runs step after d with the mutex held, unless another step is scheduled before then.
+func (l *Limiter) schedule(d time.Duration, step func()) {
+	var timer *time.Timer
+	timer = time.AfterFunc(d, func() {
+		l.queue.mu.Lock()
+		defer l.queue.mu.Unlock()
+		if l.timer == timer {
+			step()
+			l.queue.advance()
+		}
+	})
+	l.timer = timer
+}
