@@ -17,6 +17,7 @@ import (
 type Metrics struct {
 	Buffered, MaxBuffered, ClientMemory, MaxClientMemory prometheus.Gauge
 	KeySettingsMismatches, ReplicasBehind                prometheus.Gauge
+	LearnedLimit                                         prometheus.Gauge
 	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
 	RecordSizes                                          prometheus.Observer
@@ -53,6 +54,8 @@ func New(version string) *Metrics {
 		ClientMemory: f.gauge("client_memory_bytes",
 			"Estimated memory of client connections and requests, apart from idemproxy_buffered_bytes."),
 		MaxClientMemory: f.gauge("max_client_memory_bytes", "Limit on idemproxy_client_memory_bytes."),
+		LearnedLimit: f.gauge("upstream_learned_limit",
+			"Limit on concurrent new keys that this instance has learned from the upstream's rejections, or 0 if none applies."),
 		StalledClients: f.counter("stalled_clients_disconnected_total",
 			"Idle connections and stalled requests that were closed to free memory."),
 		notReady: f.gauge("not_ready", "Whether /readyz is responding with 503 (1) or not (0)."),

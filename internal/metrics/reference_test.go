@@ -64,6 +64,7 @@ func entries() [][2]string {
 		{"client_memory_bytes"},
 		{"max_client_memory_bytes"},
 		{"stalled_clients_disconnected_total", "If it rises, the instance is under attack or needs more memory."},
+		{"upstream_learned_limit", "See [Overload](../guides/overload.md#what-the-proxy-does-in-a-spike)."},
 		{"waiting", "See [When requests wait](../operations/running.md#when-requests-wait)."},
 		{"waits_total", "The result is `resumed` or `gave_up`, except for a duplicate. There, `queue_full` means that too many requests are waiting, and `took_over` that the key was released during the wait."},
 		{"# Authentication, recovery, configuration, and logging"},

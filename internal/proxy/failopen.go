@@ -9,6 +9,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/proxy/admission"
+	"idemproxy/internal/server/backlog"
 	"idemproxy/internal/store/driver"
 )
 
@@ -72,7 +73,11 @@ func (x *exchange) failOpen(failure dedup.Decision) {
 	x.outcome.err = failure.Rejection
 	send := x.waits.BeginSend()
 	x.passThrough()
-	send.End(x.w.status >= http.StatusInternalServerError)
+	result := backlog.Served
+	if x.w.status >= http.StatusInternalServerError {
+		result = backlog.Failed
+	}
+	send.End(result)
 }
 
 // failsOpen reports whether requests are forwarded unguarded during a store outage.

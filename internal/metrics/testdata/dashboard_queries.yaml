@@ -111,6 +111,8 @@ groups:
     expr: "sum by (route) (idemproxy_in_flight{namespace=~\".*\",job=~\".*\",route=~\".*\"})"
   - record: panel_30_0
     expr: "sum by (reason) (idemproxy_waiting{namespace=~\".*\",job=~\".*\",route=~\".*\"})"
+  - record: panel_30_1
+    expr: "max by (namespace, job) (idemproxy_upstream_learned_limit{namespace=~\".*\",job=~\".*\"})"
   - record: panel_31_0
     expr: "sum by (reason, result) (rate(idemproxy_waits_total{namespace=~\".*\",job=~\".*\",route=~\".*\"}[5m]))"
   - record: panel_32_0

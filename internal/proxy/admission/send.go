@@ -14,6 +14,9 @@ type Send struct{ waits *Waits }
 // BeginSend first waits briefly for a turn.
 func (w *Waits) BeginSend() Send {
 	w.queueLateClaim()
+	if w.limitSlot != nil {
+		w.limitSlot.Send()
+	}
 	return Send{w}
 }
 
@@ -59,12 +62,10 @@ func (s Send) NotSent(began time.Time, err error) *rejection.Rejection {
 
 // End reports that the service is done with the request, which ends its turn. Its key no longer
 // counts as delayed. Further calls do nothing.
-func (s Send) End(failed bool) {
-	w, result := s.waits, backlog.Served
-	if failed {
-		result = backlog.Failed
-	}
+func (s Send) End(result backlog.Result) {
+	w := s.waits
 	w.leaveBacklog(result)
+	w.limitDelay = backlog.Delay{}
 	if !w.delay.IsZero() {
 		w.delay = backlog.Delay{}
 		w.controller.delays.Delete(string(w.id))

@@ -57,7 +57,11 @@ type Waits struct {
 
 	delay        backlog.Delay
 	turn         *backlog.Turn // nil unless the request is in the backlog or has its turn
-	turnDeadline time.Time
+	turnDeadline time.Time     // of the queue that the request has joined last
+
+	client     client
+	limitDelay backlog.Delay // limits the wait for limitSlot
+	limitSlot  *backlog.Slot // nil unless the request has joined the Limiter
 }
 
 // A round is the time between two waits. Its state is reset after each wait.
@@ -99,6 +103,10 @@ func (w *Waits) AdmitNewKey() Obstacle {
 		w.joinBacklog()
 	}
 	if w.needsTurn() {
+		return Backlog
+	}
+	w.joinLimiter()
+	if w.exceedsLimit() {
 		return Backlog
 	}
 	return None

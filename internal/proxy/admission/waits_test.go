@@ -71,7 +71,7 @@ func TestRetryIsDelayedUntilKeyIsForwarded(t *testing.T) {
 	run(t, func(f *fixture) {
 		first := f.delayed("a")
 		f.wantObstacle(f.arrive("a"), Backlog)
-		first.BeginSend().End(false)
+		first.BeginSend().End(backlog.Served)
 		f.wantObstacle(f.arrive("a"), None)
 	})
 }

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -12,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/store/driver"
 )
@@ -48,6 +48,15 @@ func (w *world) startClients() {
 	for _, f := range w.current(1).faultsIn(span{0, forever}, retryStorm) {
 		w.startRetryStorm(f)
 	}
+	for _, f := range w.current(1).faultsIn(span{0, forever}, neighbors...) {
+		w.startNeighbor(f)
+	}
+	for _, f := range w.current(1).faultsIn(span{0, forever}, spike) {
+		for at := f.from; at < f.to; at += f.amount/2 + time.Duration(r.Int64N(int64(f.amount))) {
+			op, first := w.newOperation(fromCustomer), r.IntN(6)
+			w.at(at, func() { w.pay(op, mainHost, first) })
+		}
+	}
 }
 
 // pay sends a payment until it succeeds or the retries are used up. Each retry goes to the next
@@ -78,6 +87,14 @@ func (w *world) startStranger(f fault) {
 	}
 }
 
+// startNeighbor sends keys in the course of f, each of them once.
+func (w *world) startNeighbor(f fault) {
+	for at := f.from; at < f.to; at += 10 * ms {
+		op := w.addOperation(&operation{sender: fromNeighbor, neighbor: f})
+		w.at(at, func() { w.current(1).send(op, mainHost, time.Minute) })
+	}
+}
+
 // startRetryStorm sends a payment and hangs up. It then sends 300 patient retries in the course of
 // f.
 func (w *world) startRetryStorm(f fault) {
@@ -95,12 +112,13 @@ func (w *world) startRetryStorm(f fault) {
 // ids caches the store's ID for each key, which is the same in every scenario.
 var ids sync.Map
 
-func (w *world) newOperation(s sender) *operation {
-	op := &operation{sender: s}
-	op.key = fmt.Sprint(s, "-", w.operations.add(op))
+func (w *world) newOperation(s sender) *operation { return w.addOperation(&operation{sender: s}) }
+
+func (w *world) addOperation(op *operation) *operation {
+	op.key = fmt.Sprint(cmp.Or(string(op.neighbor.kind), string(op.sender)), "-", w.operations.add(op))
 	id, ok := ids.Load(op.key)
 	if !ok {
-		id = proxy.Explain([]policy.Rule{w.route()}, op.newRequest(context.Background(), mainHost), []byte(op.key)).Operation.ID
+		id = proxy.Explain(w.routes(), op.newRequest(context.Background(), mainHost), []byte(op.key)).Operation.ID
 		ids.Store(op.key, id)
 	}
 	op.id = id.(driver.ID)
@@ -119,6 +137,14 @@ func (op *operation) newRequest(ctx context.Context, host string) *http.Request 
 	} else {
 		h, _ = http.NewRequestWithContext(ctx, http.MethodPost, "/pay", strings.NewReader(op.key))
 		h.Header.Set("Idempotency-Key", op.key+randomSuffix)
+	}
+	switch {
+	case op.neighbor.kind == limitedClient:
+		h.Header.Set("Authorization", "Bearer neighbor")
+	case op.neighbor.kind == limitedEndpoint:
+		h.URL.Path = "/refund"
+	case op.neighbor.kind == limitedAddress, op.sender == fromStranger:
+		h.Header.Set("X-Forwarded-For", "198.51.100.1")
 	}
 	h.Host, h.RequestURI, h.RemoteAddr = host, h.URL.Path, "192.0.2.1:1"
 	return h

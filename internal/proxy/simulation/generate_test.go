@@ -36,6 +36,20 @@ func generate(seed uint64) scenario {
 	return g.scenario
 }
 
+// generateWithSpike is like generate, but adds a spike of about 100 payments, at 1.5 to 10 times
+// the service's capacity. It begins near the edge of a fault.
+func generateWithSpike(seed uint64) scenario {
+	s := generate(seed)
+	g := generator{random: rand.New(rand.NewPCG(seed, 2))}
+	s.Work = max(s.Work, 200*ms) // so that the spike's payments are at least 1 ms apart
+	s.Workers = s.withDefaults().Workers
+	other := pick(g.random, s.Faults...)
+	from := max(0, pick(g.random, other.from, other.to)+g.about(-2*sec, -sec, 0, sec, 2*sec))
+	interval := max(ms, g.about(s.Work*2/3, s.Work/4, s.Work/10)/time.Duration(s.Workers)).Round(ms)
+	s.Faults = append(s.Faults, spike.at(from, from+100*interval).with(interval))
+	return s
+}
+
 // addIncident adds a fault, or a few that belong together. It begins near an edge of another fault,
 // because that is where a request passes from one kind of wait to the next.
 func (g *generator) addIncident() {

@@ -158,7 +158,7 @@ func (r *request) isClaimedAt(now time.Duration) bool {
 // checkNoOverload requires that a backlog does not overrun a service with most of its capacity to
 // spare. The service must have room for the requests that are documented to skip the backlog.
 func (d *delivery) checkNoOverload() {
-	if d.busyWith == nil {
+	if d.busyWith == nil || d.request.in.faultsIn(span{0, d.from}, spike) != nil { // the totals limit a spike's losses
 		return
 	}
 	// The window grows regardless, and a cold service has less capacity to spare; see

@@ -35,7 +35,7 @@ func (r *request) checkNoNeedlessWait() {
 	if in.probes.has(func(p *probe) bool { return p.touches(arrival) }) {
 		limit += probeGrace + backlogLimit(probeGrace)
 	}
-	if r.wait().length() > limit && in.lastDisturbance(r.from+limit) < r.from && !r.mayHaveHitCapacity() {
+	if r.wait().length() > limit && in.lastDisturbance(r.from+limit) < r.from && !r.mayHaveHitCapacity() && !r.mayHaveHitLearnedLimit() {
 		r.report("queued although nothing had delayed it")
 	}
 }
@@ -101,7 +101,7 @@ func (r *request) checkEndsInTime() {
 	if !r.isSoleAttempt() {
 		limit += inFlightWait
 	}
-	if wait.to > recovered+limit {
+	if wait.to > recovered+limit && (wait.to > recovered+limit+capacityWait || !r.mayHaveHitLearnedLimit()) {
 		r.report("waited too long in the backlog")
 	}
 	if r.result == hungUp && wait.to > r.left+slack && r.dials.all() == nil && !r.hadStoreFault() {
@@ -121,7 +121,7 @@ func (r *request) checkGivesUpNoEarlier() {
 	}
 	switch r.result {
 	case "overloaded":
-		if timedOut := r.mayHaveHitCapacity() && r.length() >= capacityWait; !timedOut && !r.mayHaveHitLimit() {
+		if timedOut := r.length() >= capacityWait && (r.mayHaveHitCapacity() || r.mayHaveHitLearnedLimit()); !timedOut && !r.mayHaveHitLimit() {
 			r.report("overloaded without a reason")
 		}
 	case "upstream_unreachable":
@@ -243,8 +243,9 @@ func (r *request) checkStoreCalls() {
 	// A burst of retries can overload the service. Its 503 starts a probe, and keys that wait for
 	// the probe make extra reads.
 	metFullService := func(d *delivery) bool { return d.busyWith != nil && d.touches(r.extendBack(probeLag)) }
-	isUndisturbed := r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, stranger) == nil
-	if len(calls) > 2 && isUndisturbed && !r.mayHaveHitCapacity() && !r.in.deliveries.has(metFullService) {
+	isUndisturbed := r.isSoleAttempt() && r.in.lastDisturbance(r.to) == 0 && r.in.faultsIn(span{0, r.to}, append(neighbors, stranger, maintenancePage)...) == nil
+	if len(calls) > 2 && isUndisturbed && !r.mayHaveHitCapacity() && !r.in.deliveries.has(metFullService) && r.in.RandomErrors == 0 &&
+		!r.mayHaveHitLearnedLimit() {
 		r.report("made more than two store calls")
 	}
 	burst := 20 * len(r.op.requests.all())

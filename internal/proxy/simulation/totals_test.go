@@ -16,10 +16,9 @@ import (
 //
 // A commit that raises a ceiling must say why. A commit that lowers a total should lower its
 // ceiling.
-const (
-	maxRanTwice = 116
-	maxLost     = 770
-	maxGaveUp   = 3220
+var (
+	ceilings      = totals{ranTwice: 116, lost: 770, gaveUp: 3220}
+	spikeCeilings = totals{ranTwice: 5, lost: 480, gaveUp: 1130}
 )
 
 // totals counts what became of the customers' payments.
@@ -58,11 +57,11 @@ func (w *world) ranTwice(op *operation) bool {
 	return false
 }
 
-func (sum *totals) checkCeilings(t *testing.T) {
+func (sum *totals) checkCeilings(t *testing.T, ceilings totals) {
 	t.Helper()
-	if sum.ranTwice > maxRanTwice || sum.lost > maxLost || sum.gaveUp > maxGaveUp {
-		t.Errorf("a total is above its ceiling in totals_test.go\n     got %v\nwant at most %v",
-			*sum, totals{sum.payments, maxRanTwice, maxLost, maxGaveUp})
+	ceilings.payments = sum.payments
+	if sum.ranTwice > ceilings.ranTwice || sum.lost > ceilings.lost || sum.gaveUp > ceilings.gaveUp {
+		t.Errorf("a total is above its ceiling in totals_test.go\n     got %v\nwant at most %v", *sum, ceilings)
 	}
 }
 

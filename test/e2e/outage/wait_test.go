@@ -135,7 +135,7 @@ func TestMadeUpHostStopsNoOther(t *testing.T) {
 	s.Send(t, s.newPayment()).WantFresh(t, 201)
 }
 
-// Only the probe can stop new keys, however many of one client's requests fail.
+// Only the probe can stop other clients' keys, however many of one client's requests fail.
 func TestFloodOfFailuresStopsNoHealthyOperation(t *testing.T) {
 	t.Parallel()
 	slow := harness.NewGate(t)
@@ -150,7 +150,9 @@ func TestFloodOfFailuresStopsNoHealthyOperation(t *testing.T) {
 				poison = harness.Gated(slow, poison)
 			}
 			for range 2 {
-				if res, err := harness.RoundTrip(s.Proxy.Addr, s.newPayment(poison, poison)); err == nil && res.Status > 500 {
+				req := s.newPayment(poison, poison)
+				req.Header = []string{"X-Forwarded-For: 192.0.2.1"}
+				if res, err := harness.RoundTrip(s.Proxy.Addr, req); err == nil && res.Status > 500 {
 					failures.Add(1)
 				}
 			}

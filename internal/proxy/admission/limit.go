@@ -1,0 +1,44 @@
+package admission
+
+import (
+	"net"
+	"strings"
+
+	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/server/backlog"
+)
+
+// Without upstream.capacity, every new key needs a slot in the Controller's Limiter, after any turn
+// in the backlog. It waits for that slot only during a spike, and is rejected if it gets none.
+
+// A client holds the parts of a backlog.Source that the HTTP request doesn't show.
+type client struct {
+	route            string
+	tenant, identity uint64
+}
+
+// Identify notes the route of a request with a key, and whose operation it is.
+func (w *Waits) Identify(route string, op *policy.Operation) {
+	w.client = client{route: route, tenant: op.TenantDigest, identity: op.IdentityDigest}
+}
+
+func (w *Waits) source() backlog.Source {
+	r := w.request
+	peer, _, _ := net.SplitHostPort(r.RemoteAddr)
+	forwardedFor := strings.Join(r.Header["X-Forwarded-For"], ",")
+	return backlog.Source{
+		Tenant: w.client.tenant, Client: w.client.identity, Authorization: r.Header.Get("Authorization"),
+		Peer: peer, ForwardedFor: forwardedFor, LastHop: forwardedFor[strings.LastIndex(forwardedFor, ",")+1:],
+		Host: r.Host, Route: w.client.route, Path: r.URL.Path,
+	}
+}
+
+// joinLimiter adds the request to the Limiter, unless it is there already or needs no slot.
+func (w *Waits) joinLimiter() {
+	if w.limitSlot == nil && !w.hasFixedCapacity() {
+		w.limitSlot, w.turnDeadline = w.controller.Limiter.Join(&w.limitDelay, w.source())
+	}
+}
+
+// exceedsLimit reports whether the request has joined the Limiter, and must wait there.
+func (w *Waits) exceedsLimit() bool { return w.limitSlot != nil && !w.limitSlot.HasBegun() }
