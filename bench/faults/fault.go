@@ -42,7 +42,7 @@ type fault struct {
 	mishap mishap
 
 	inReadme       bool
-	needsRemedy    bool // the row shows how many operations the default settings lose
+	excusesNothing bool // the service doesn't fail, so no operation counts as in flight
 	spikes         bool
 	killsProxy     bool
 	losesResponses bool
@@ -64,9 +64,8 @@ var faults = []fault{
 	{title: "Service starts slowly", inject: inEachCell(restartService(syscall.SIGTERM, slowStart))},
 	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM, 0)), behindNginx: true},
 	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0)), inReadme: true},
-	{title: "Workers reload", inject: inEachCell(reloadService), brief: true, needsRemedy: true},
-	{title: "Workers reload, with `keep_alive: false`", inject: inEachCell(reloadService), brief: true, remedy: "keep_alive: false"},
-	{title: "Traffic spike", spikes: true, needsRemedy: true, inReadme: true},
+	{title: "Workers reload", inject: inEachCell(reloadService), brief: true, excusesNothing: true},
+	{title: "Traffic spike", spikes: true, excusesNothing: true, inReadme: true},
 	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers), inReadme: true},
 	{title: "Database restarts", inject: restartDatabase, ownDatabase: true},
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -26,6 +27,7 @@ const parallelRows = 4
 type options struct {
 	rounds       int
 	short, write bool
+	rows         string // selects the rows whose titles contain it
 	version      string
 }
 
@@ -39,8 +41,9 @@ type table struct {
 
 // tables returns the empty tables to measure.
 func (o options) tables() []*table {
+	faults := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return !strings.Contains(f.title, o.rows) })
 	if o.short {
-		withoutSocket := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.socket })
+		withoutSocket := slices.DeleteFunc(faults, func(f fault) bool { return f.socket })
 		return []*table{{library: stripeGo, faults: withoutSocket, subjects: []subject{direct, holding, releasing, resending}}}
 	}
 	return []*table{
@@ -61,6 +64,7 @@ func main() {
 		flag.IntVar(&o.rounds, "rounds", 3, "number of outages in each cell")
 		flag.BoolVar(&o.short, "short", false, "run one round without Caddy, the socket, and the second library, don't wait for leases to expire, and tolerate a busy machine")
 		flag.BoolVar(&o.write, "write", false, "update the tables in "+readme+", "+guarantees+" and "+details)
+		flag.StringVar(&o.rows, "rows", "", "run only the rows whose titles contain this text")
 		flag.Parse()
 		err = run(ctx, o)
 	}
@@ -74,9 +78,11 @@ func main() {
 func run(ctx context.Context, o options) (err error) {
 	switch {
 	case o.rounds < 1 || flag.NArg() > 0:
-		return errors.New("usage: faults [-rounds N] [-short] [-write], with at least one round")
-	case o.write && o.short:
-		return errors.New("-write needs the full tables, so it cannot be combined with -short")
+		return errors.New("usage: faults [-rounds N] [-rows TEXT] [-short] [-write], with at least one round")
+	case o.write && (o.short || o.rows != ""):
+		return errors.New("-write needs the full tables, so it cannot be combined with -short or -rows")
+	case len(o.tables()[0].faults) == 0:
+		return fmt.Errorf("no row's title contains %q", o.rows)
 	case o.short:
 		o.rounds = 1
 	}

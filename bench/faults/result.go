@@ -39,7 +39,7 @@ func (c *cell) count(commits map[int]int, outages []time.Time) result {
 	r := result{fault: c.fault, subject: c.subject, operations: len(c.operations), failures: map[int]bool{}, reasons: map[string]int{}}
 	var first []span
 	// there, the proxy itself causes the first error
-	if !c.fault.failsClosed && !c.fault.needsRemedy {
+	if !c.fault.failsClosed && !c.fault.excusesNothing {
 		first = firstErrors(c.operations, outages)
 	}
 
