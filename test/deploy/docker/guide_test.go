@@ -185,6 +185,7 @@ func guardSecondService(t *testing.T, first *project, s shape) *project {
 		t.Errorf("the second service answered the first one's key with %v", res)
 	}
 	p.addSecondInstance(t, s)
+	first.proxies = first.proxy
 	return &p
 }
 

@@ -104,6 +104,7 @@ type project struct {
 	provider *traffic.Provider // set by useShop
 	service  string            // the guarded service, whose name replaces the word app in the pages
 	proxy    string            // the service of its first proxy
+	proxies  string            // PROXIES for redeploy.sh
 }
 
 // bothProxies returns the services of the two instances.

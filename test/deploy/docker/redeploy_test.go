@@ -21,7 +21,11 @@ import (
 )
 
 func (p *project) redeploy(services ...string) *exec.Cmd {
-	return p.command("./redeploy.sh", services...)
+	cmd := p.command("./redeploy.sh", services...)
+	if p.proxies != "" {
+		return withEnv(cmd, "PROXIES="+p.proxies)
+	}
+	return cmd
 }
 
 func (p *project) testRedeploy(t *testing.T) {
@@ -160,6 +164,8 @@ func TestRedeployKeepsDefinition(t *testing.T) {
 	const (
 		production = `echo 'services: {app: {environment: {STAGE: production}}}' >`
 		variable   = `echo STAGE=production >`
+		// Even root can't read a file that is missing.
+		unreadable = `echo 'services: {app: {environment: {STAGE: production}}, redis: {env_file: missing.env}}' >`
 	)
 	for _, c := range []struct {
 		name, setup, flags string
@@ -173,7 +179,13 @@ func TestRedeployKeepsDefinition(t *testing.T) {
 			name: "env file that only .env names", setup: variable + "prod.env; echo COMPOSE_ENV_FILES=prod.env >.env",
 			flags: "--env-file prod.env", needs: "COMPOSE_ENV_FILES=prod.env",
 		},
+		{
+			name: "another service's unreadable env_file", setup: unreadable + "prod.yaml",
+			flags: "-f compose.yaml -f prod.yaml", needs: "COMPOSE_FILE=compose.yaml:prod.yaml",
+		},
 
+		{name: "unreadable env_file, and files named in .env", setup: unreadable + "prod.yaml; echo COMPOSE_FILE=compose.yaml:prod.yaml >.env"},
+		{name: "linked file", setup: "mv compose.yaml prod; ln -s prod/compose.yaml .; " + variable + ".env"},
 		{name: "old file name", setup: "mv compose.yaml docker-compose.yml; " + production + "docker-compose.override.yml"},
 		{name: "new override file", afterStart: production + "compose.override.yaml"},
 		{name: "include", setup: "mv compose.yaml base.yaml; echo 'include: [base.yaml]' >compose.yaml; " + variable + ".env"},
@@ -205,6 +217,104 @@ func TestRedeployKeepsDefinition(t *testing.T) {
 	}
 }
 
+// With --project-directory, the relative path of a volume doesn't start at the Compose file.
+func TestRedeployKeepsProjectDirectory(t *testing.T) {
+	parallel(t)
+	p := newUserProject(t, shapes["published port"])
+	p.paste(t)
+	publishProxy(t, p)
+	p.merge(t, fmt.Sprintf(`{name: %s, services: {app: {volumes: ["./db:/db"]}}}`, filepath.Base(p.dir)))
+	run(t, p.shell("mkdir db deploy && mv compose.yaml deploy && docker compose -f deploy/compose.yaml --project-directory . up --detach --wait"))
+	p.awaitApplication(t)
+	container := func(format string) string {
+		return docker(t, "inspect", "--format", format, filepath.Base(p.dir)+"-app-1")
+	}
+	const id, database = "{{.Id}}", "{{(index .Mounts 0).Source}}"
+	oldID, oldDatabase := container(id), container(database)
+
+	for _, command := range []string{"COMPOSE_FILE=deploy/compose.yaml ./redeploy.sh app", "cd deploy && ../redeploy.sh app"} {
+		wantExit(t, p.shell(command), 1, "--project-directory")
+		if container(id) != oldID {
+			t.Fatalf("%s replaced app, whose database is now in %s", command, container(database))
+		}
+	}
+
+	run(t, p.shell("ln -s deploy/compose.yaml prod.yaml"))
+	for range 2 { // the second deploy replaces a container that was started through the link
+		run(t, withEnv(p.redeploy("app"), "COMPOSE_FILE=prod.yaml"))
+		if container(id) == oldID || container(database) != oldDatabase {
+			t.Errorf("got the database %s, want a new container with %s", container(database), oldDatabase)
+		}
+		oldID = container(id)
+	}
+}
+
+// Compose doesn't remember --scale. The project has one proxy, whose instances need no PROXIES.
+func TestRedeployKeepsReplicas(t *testing.T) {
+	parallel(t)
+	p := newUserProject(t, shapes["published port"])
+	p.paste(t)
+	p.merge(t, `services: {app: {ports: null, environment: {BOOT_DELAY: 0s}}, app-idemproxy-10: {extends: app-idemproxy}}`)
+	p.edit(t, p.rules(), "drain_delay: 5s", "drain_delay: 0s")
+	p.compose(t, "up", "--detach", "--wait", "--scale", "app=3", "--scale", p.proxy+"=2")
+	wantReplicas := func(t *testing.T, service string, want int) {
+		t.Helper()
+		before := strings.Fields(p.container(t, service))
+		run(t, p.redeploy(service))
+		after := strings.Fields(p.container(t, service))
+		if len(after) != want || slices.ContainsFunc(after, func(id string) bool { return slices.Contains(before, id) }) {
+			t.Errorf("got the containers %q after %q, want %d new ones", after, before, want)
+		}
+	}
+
+	t.Run("application", func(t *testing.T) { wantReplicas(t, "app", 3) })
+	t.Run("proxy", func(t *testing.T) { wantReplicas(t, p.proxy, 2) })
+	t.Run("stopped replica and one-off container", func(t *testing.T) {
+		p.compose(t, "run", "--detach", "--no-deps", "app")
+		docker(t, "kill", strings.Fields(p.container(t, "app"))[0])
+		wantReplicas(t, "app", 3)
+	})
+	for _, c := range []struct {
+		definition string
+		want       int
+	}{{"scale: 4", 4}, {"scale: null, deploy: {replicas: 5}", 5}, {"deploy: {replicas: 2}", 5}} {
+		t.Run(c.definition, func(t *testing.T) {
+			p.merge(t, "services: {app: {"+c.definition+"}}")
+			wantReplicas(t, "app", c.want)
+		})
+	}
+	t.Run("another service's unreadable env_file", func(t *testing.T) {
+		p.merge(t, "services: {redis: {env_file: missing.env}}")
+		wantReplicas(t, "app", 5)
+	})
+}
+
+// Compose creates a container before it removes the old one, so an interrupted deploy leaves both.
+func TestRedeployAfterInterruptionAddsNoReplica(t *testing.T) {
+	parallel(t)
+	p := newUserProject(t, shapes["published port"])
+	p.paste(t)
+	publishProxy(t, p)
+	p.merge(t, `services: {app: {environment: {BOOT_DELAY: 0s}, stop_signal: SIGCONT, stop_grace_period: 1m}}`) // slow to stop
+	p.up(t)
+	old := p.container(t, "app")
+	count := func() int { return len(strings.Fields(p.compose(t, "ps", "--all", "--quiet", "app"))) }
+
+	p.merge(t, `services: {app: {stop_signal: null, stop_grace_period: null}}`)
+	deploy := p.command("docker", "compose", "up", "--detach", "--no-deps", "app")
+	deploy.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	check(t, deploy.Start())
+	testenv.Eventually(t, "Compose has created the new container", func() bool { return count() == 2 })
+	check(t, syscall.Kill(-deploy.Process.Pid, syscall.SIGKILL))
+	_ = deploy.Wait() // reports the signal
+	docker(t, "kill", old)
+
+	run(t, p.redeploy("app"))
+	if n := count(); n != 1 {
+		t.Errorf("got %d containers, want 1", n)
+	}
+}
+
 // nextRelease copies the project's files to a new directory with the same name.
 func (p *project) nextRelease(t *testing.T) *project {
 	t.Helper()
@@ -232,7 +342,10 @@ func TestRedeployServiceThatCallsAnother(t *testing.T) {
 
 	command := find(t, read(t, root+"/docs/"+string(guide)), "PROXIES=[^`]*")
 	p.flawless(t, func() {
-		p.wantRejected(t, withEnv(p.redeploy("app"), "PAUSE_LIMIT=10s"), "app", "set PROXIES")
+		for _, service := range []string{"billing", "app"} {
+			p.wantRejected(t, p.redeploy(service), service, "several proxies (app-idemproxy billing-idemproxy)")
+		}
+		p.wantRejected(t, withEnv(p.redeploy("app"), "PROXIES=app-idemproxy billing-idemproxy", "PAUSE_LIMIT=10s"), "app", "no proxy that app calls")
 		for _, wrong := range []string{"app", "app-idemproxy biling-idemproxy"} {
 			p.wantRejected(t, withEnv(p.redeploy("app"), "PROXIES="+wrong), "app", "not a running proxy")
 		}
