@@ -3,6 +3,7 @@ package tracing
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -43,7 +44,10 @@ func New(cfg Config, version string, log *zap.Logger) (*Tracer, error) {
 			attribute.String("service.version", version)),
 		resource.WithFromEnv(),
 	)
-	if err != nil {
+	if errors.Is(err, resource.ErrPartialResource) { // res has the other attributes
+		log.Warn("resource attribute ignored",
+			zap.String("hint", "write OTEL_RESOURCE_ATTRIBUTES as key=value pairs, with no comma at the end"))
+	} else if err != nil {
 		return nil, fmt.Errorf("read OTEL_RESOURCE_ATTRIBUTES: %w", err)
 	}
 	exporter, err := newExporter(ctx, cfg)

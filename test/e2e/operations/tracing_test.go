@@ -227,6 +227,26 @@ func TestTracingDisabled(t *testing.T) {
 	}
 }
 
+func TestTrailingCommaInResourceAttributes(t *testing.T) {
+	t.Parallel()
+	c, up := newHTTPCollector(t), harness.NewUpstream(t, harness.Created)
+	p := harness.Start(t, harness.Config{
+		Store: harness.MemoryStore(), UpstreamURL: up.URL, Tracing: "otlp_endpoint: \"" + c.endpoint + "\"", Routes: harness.PaymentsRoute,
+		Env: []string{"OTEL_RESOURCE_ATTRIBUTES=team=payments,"},
+	})
+	p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
+	up.WantExecutions(t, 1)
+	p.AwaitLog(t, "resource attribute ignored")
+	p.Stop()
+
+	if len(c.spans()) == 0 {
+		t.Fatal("no span was exported")
+	}
+	if got := attributes(c.received[0].GetResource().GetAttributes()); got["team"] != "payments" || got["service.name"] != "idemproxy" {
+		t.Errorf("got resource attributes %v, want team payments and service.name idemproxy", got)
+	}
+}
+
 // An unreachable or unresponsive collector must not block requests or shutdown.
 func TestUnreachableCollectorDoesNotBlock(t *testing.T) {
 	t.Parallel()
