@@ -45,6 +45,16 @@ type machine struct {
 	pid string // host PID of the machine's systemd process
 }
 
+// requireMachine skips the test unless a machine can be started.
+func requireMachine(t *testing.T) {
+	t.Helper()
+	if _, err := exec.LookPath("dpkg-deb"); err != nil || os.Getuid() != 0 {
+		t.Skip("testing the package under systemd requires Debian and root")
+	}
+	// if systemd is not installed, this skips the test locally and fails it in CI
+	analyze(t, "--version")
+}
+
 func start(t *testing.T, deb string) machine {
 	t.Helper()
 	cmd := exec.Command("bash", "-c", boot, t.TempDir(), deb)
@@ -131,11 +141,7 @@ func makePackage(t *testing.T) string {
 
 // TestPackage installs, configures, upgrades, and removes the package on a machine running systemd.
 func TestPackage(t *testing.T) {
-	if _, err := exec.LookPath("dpkg-deb"); err != nil || os.Getuid() != 0 {
-		t.Skip("testing the package under systemd requires Debian and root")
-	}
-	// if systemd is not installed, this skips the test locally and fails it in CI
-	analyze(t, "--version")
+	requireMachine(t)
 	const (
 		install = "dpkg -i /idemproxy.deb"
 		file    = "/etc/idemproxy/idemproxy.yaml"
@@ -181,6 +187,24 @@ func TestPackage(t *testing.T) {
 
 	m.run("dpkg -r idemproxy; ! systemctl is-active idemproxy.service idemproxy.socket")
 	m.run("journalctl --no-pager -u idemproxy", `"msg":"stopped"`, "Deactivated successfully")
+}
+
+// Since version 256, systemd gives ExecReload neither the credentials nor their directory's name.
+func TestReloadWithCredentials(t *testing.T) {
+	requireMachine(t)
+	const (
+		file   = "/etc/idemproxy/idemproxy.yaml"
+		dropIn = "/etc/systemd/system/idemproxy.service.d"
+	)
+	m := start(t, makePackage(t))
+	m.run("mount --make-shared /run") // credentials need this, and systemd skips it in a container
+	m.run("dpkg -i /idemproxy.deb; umask 077; echo a-token-of-sufficient-length >/etc/idemproxy/token")
+	m.run("mkdir " + dropIn + `; printf '[Service]\nLoadCredential=token:/etc/idemproxy/token\n' >` + dropIn + "/token.conf")
+	m.run(`echo 'control: {listen: "127.0.0.1:9091", token_file: "${CREDENTIALS_DIRECTORY}/token"}' >>` + file)
+	m.run("systemctl daemon-reload; systemctl start idemproxy")
+
+	m.run("sed -i /missing_header/d "+file+"; systemctl reload idemproxy; curl -sS -d x http://127.0.0.1:8080/", "missing_key")
+	m.run("echo 'nonsense: 1' >>" + file + "; ! systemctl reload idemproxy")
 }
 
 // testSocket enables the socket unit, and checks that no request is refused after a crash or during

@@ -66,6 +66,7 @@ func TestSettings(t *testing.T) {
 		"DynamicUser=yes", "StateDirectory=idemproxy", "ProtectSystem=strict", "NoNewPrivileges=yes", "CapabilityBoundingSet=",
 		"SystemCallFilter=@system-service", "MemoryDenyWriteExecute=yes", "RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX",
 		"ExecStartPre=/usr/bin/idemproxy validate", "ExecStart=/usr/bin/idemproxy serve", "ExecReload=/bin/kill -HUP $MAINPID",
+		"ExecReload=/usr/bin/env CREDENTIALS_DIRECTORY=/run/credentials/%n /usr/bin/idemproxy validate",
 		"Restart=always", "RestartSec=1s", "StartLimitIntervalSec=0", "Environment=IDEMPROXY_CONFIG=/etc/idemproxy/idemproxy.yaml",
 	} {
 		if !slices.Contains(lines, want+"\n") {
