@@ -58,8 +58,8 @@ func (n *namespace) installStandalone(preStop time.Duration, values string) {
 func (n *namespace) awaitKeySettings(workload string) {
 	n.t.Helper()
 	n.await("the key settings to be stored", func() bool {
-		out := n.kubectl("exec", workload, "--container", "idemproxy", "--", "/idemproxy", "validate", "--check-store")
-		return !strings.Contains(out, "nothing to compare") && !strings.Contains(out, "were not checked")
+		out, err := n.try("", "kubectl", "exec", workload, "--container", "idemproxy", "--", "/idemproxy", "validate", "--check-store")
+		return err == nil && !strings.Contains(out, "nothing to compare") && !strings.Contains(out, "were not checked")
 	})
 }
 

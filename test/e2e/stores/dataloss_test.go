@@ -332,7 +332,7 @@ func TestKeySettingsMismatchEndsWithTheOldKeys(t *testing.T) {
 	})
 }
 
-func TestCheckStoreOnlyWarnsIfItCannotCompare(t *testing.T) {
+func TestCheckStoreWithoutComparison(t *testing.T) {
 	wantCheck(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://app", Routes: harness.PaymentsRoute}, 0, "nothing to compare")
 	harness.ForEachServer(t, func(t *testing.T, s harness.Store, srv harness.StoreServer) {
 		cfg := harness.Config{Store: s, UpstreamURL: "http://app", Routes: harness.PaymentsRoute}
@@ -349,6 +349,15 @@ func TestCheckStoreOnlyWarnsIfItCannotCompare(t *testing.T) {
 		}
 		srv.Pause()
 		defer srv.Resume()
-		wantCheck(t, cfg, 0, "unreachable")
+		wantCheck(t, cfg, 1, "unreachable")
+
+		// The Helm chart's Job must allow an upgrade during an outage.
+		file := filepath.Join(t.TempDir(), "idemproxy.yaml")
+		harness.WriteFile(t, file, cfg.YAML(":8080", ":9090"))
+		job := harness.Command("validate", "--check-store", file)
+		job.Env = append(job.Environ(), "PREFLIGHT_JOB=true")
+		if out, err := job.CombinedOutput(); err != nil || !strings.Contains(string(out), "unreachable") {
+			t.Errorf("the preflight check: got error %v, want only a warning:\n%s", err, out)
+		}
 	})
 }
