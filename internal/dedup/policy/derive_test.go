@@ -251,3 +251,32 @@ func TestDerivedIDIsGolden(t *testing.T) {
 		t.Errorf("got ID %v, rejection %v; want %v", op.ID, rej, want)
 	}
 }
+
+func TestFormWithMalformedContentType(t *testing.T) {
+	rule := newRule(t, func(r *policy.Rule) {
+		r.MissingHeader, r.KeyFrom = policy.MissingDerive, []policy.KeySource{byForm}
+		r.Identity.From = []selector.Selector{{Form: "user"}}
+		r.Reference = selector.Selector{Form: "id"}
+	})
+	request := func(contentType string) selector.Request {
+		return post("/payments", "user=ann&id=7", "Content-Type: "+contentType)
+	}
+	want, rej := rule.Operation(policy.Scope{}, "", request(urlencoded))
+	wantRejection(t, rej, "", "")
+
+	for _, suffix := range []string{"; text/html; charset=UTF-8", "; a=1; a=2", ", text/html", " charset=UTF-8"} {
+		req := request(urlencoded + suffix)
+		got, rej := rule.Operation(policy.Scope{}, "", req)
+		if rej != nil || got.ID != want.ID || got.Fingerprint != want.Fingerprint {
+			t.Errorf("%q: got ID %q and rejection %v, want the ID and fingerprint of a plain form", suffix, got.ID, rej)
+		}
+		if got := rule.Describe(req).Reference; got != "7" {
+			t.Errorf("%q: got reference %q, want 7", suffix, got)
+		}
+	}
+	for _, other := range []string{urlencoded + "x; text/html", "text/html; " + urlencoded} {
+		if op, _ := rule.Operation(policy.Scope{}, "", request(other)); op.ID != "" {
+			t.Errorf("%q was read as a form", other)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package selector
 import (
 	"bytes"
 	"errors"
+	"maps"
 	"mime"
 	"net/textproto"
 	"strings"
@@ -34,6 +35,9 @@ const (
 // FormType returns the request's media type and multipart boundary. Both are empty if Content-Type
 // is missing, repeated, or malformed. As a fast path, both are also empty for "application/json",
 // which is common and is never a form.
+//
+// Stored keys and fingerprints depend on which values count as malformed, so FormType must not
+// become more lenient. See Request.AsPlainForm.
 func FormType(header textproto.MIMEHeader) (media, boundary string) {
 	values := header.Values("Content-Type")
 	if len(values) != 1 || values[0] == "application/json" {
@@ -46,6 +50,33 @@ func FormType(header textproto.MIMEHeader) (media, boundary string) {
 	default:
 		return media, params["boundary"]
 	}
+}
+
+// hasMalformedFormType reports whether Content-Type begins with the type of a URL-encoded form, but
+// the rest is malformed, as in "application/x-www-form-urlencoded; text/html; charset=UTF-8".
+// Servers ignore the rest, and read the body as a form.
+func hasMalformedFormType(header textproto.MIMEHeader) bool {
+	values := header.Values("Content-Type")
+	if len(values) != 1 {
+		return false
+	}
+	end := strings.IndexAny(values[0], ";, \t")
+	if end < 0 || !strings.EqualFold(values[0][:end], TypeURLEncoded) {
+		return false
+	}
+	media, _ := FormType(header)
+	return media == ""
+}
+
+// AsPlainForm returns a copy of req with a valid Content-Type, and true, if req is a URL-encoded
+// form whose Content-Type is malformed. Otherwise, it returns req and false.
+func (req Request) AsPlainForm() (Request, bool) {
+	if !hasMalformedFormType(req.Header) {
+		return req, false
+	}
+	req.Header = maps.Clone(req.Header)
+	req.Header.Set("Content-Type", TypeURLEncoded)
+	return req, true
 }
 
 // A FormPart is a field or a file of a multipart form (RFC 7578).

@@ -42,6 +42,9 @@ func (s Selector) InBody() bool { return s.JSON != "" || s.InXML() || s.Form != 
 // InXML reports whether s selects a value from an XML body.
 func (s Selector) InXML() bool { return s.XML != "" }
 
+// InForm reports whether s selects a form field.
+func (s Selector) InForm() bool { return s.Form != "" }
+
 // InHeader reports whether s selects a header or a cookie.
 func (s Selector) InHeader() bool { return s.Header != "" || s.Cookie != "" }
 
@@ -51,7 +54,7 @@ func (s Selector) NeedsBody(header textproto.MIMEHeader) bool {
 		return s.InBody()
 	}
 	media, _ := FormType(header)
-	return media == TypeURLEncoded || media == TypeMultipart
+	return media == TypeURLEncoded || media == TypeMultipart || hasMalformedFormType(header)
 }
 
 // Source returns a name that identifies s, such as "json:/payment_ref".
