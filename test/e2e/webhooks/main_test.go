@@ -1,10 +1,11 @@
 // Package webhooks tests configs/webhooks.yaml and the webhook preset with simulated senders.
-// docs/guides/webhooks.md lists the sources for each sender's behavior.
+// That file lists the sources for each sender's behavior.
 package webhooks
 
 import (
 	"net/http"
 	"os"
+	"regexp"
 	"sync/atomic"
 	"testing"
 
@@ -41,8 +42,8 @@ func start(t *testing.T, s sender) *endpoint {
 }
 
 // startWith starts an endpoint with the given configuration. Environment variables supply the
-// addresses and a unique key prefix.
-func startWith(t *testing.T, s sender, config string) *endpoint {
+// addresses and a unique key prefix, and env overrides them.
+func startWith(t *testing.T, s sender, config string, env ...string) *endpoint {
 	t.Helper()
 	e := &endpoint{Proxy: harness.NewProxy(t), sender: s, upstream: harness.NewUpstream(t, nil)}
 	e.respond(accept)
@@ -51,9 +52,16 @@ func startWith(t *testing.T, s sender, config string) *endpoint {
 		"IDEMPROXY_SERVER_LISTEN=" + e.Addr, "IDEMPROXY_ADMIN_LISTEN=" + e.AdminAddr,
 		"IDEMPROXY_STORE_KEY_PREFIX=" + harness.Unique("webhooks") + ":", "IDEMPROXY_STORE_TIMEOUT=5s", "IDEMPROXY_LOG_LEVEL=debug",
 	}
+	e.Env = append(e.Env, env...)
 	harness.WriteFile(t, e.ConfigFile, config)
 	e.Launch("serve", "--config", e.ConfigFile)
 	return e
+}
+
+// allRoutes returns the shipped configuration, including the routes that are commented out.
+func allRoutes(t *testing.T) string {
+	t.Helper()
+	return regexp.MustCompile(`(?m)^  # (- |  )`).ReplaceAllString(readFile(t, shippedFile), "  $1")
 }
 
 func readFile(t *testing.T, name string) string {

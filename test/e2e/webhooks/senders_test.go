@@ -59,9 +59,13 @@ var (
 	cloudEvents = sender{name: "CloudEvents binary", route: "cloudevents", path: "/webhooks/cloudevents", build: buildBinaryCloudEvent, verify: verifyToken, retries: only5xxOr429, window: day, sharedIDs: true}
 )
 
+// Twilio is not among the senders, because its route replays the response's body.
+var twilio = sender{name: "Twilio", route: "twilio", path: "/webhooks/twilio", build: buildTwilio, verify: verifyBasicAuth}
+
 var senders = []sender{
 	stripe, github, shopify, slack, standard, sns, pubsub, cloudEvents,
 	github.variant("GitHub form", buildGitHubForm, verifyGitHub),
+	shopify.variant("Shopify Events", buildShopifyEvent, verifyShopifyEvent),
 	sns.variant("SNS raw", buildRawSNS, verifyBasicAuth),
 	pubsub.variant("PubSub unwrapped", buildUnwrappedPubSub, verifyToken),
 	cloudEvents.variant("CloudEvents structured", buildStructuredCloudEvent, verifyToken),
@@ -204,6 +208,27 @@ func buildShopify(ev *event) ([]string, string) {
 
 func verifyShopify(r *harness.UpstreamRequest) bool {
 	return r.Header.Get("X-Shopify-Hmac-Sha256") == genuine().base64MAC(string(r.Body))
+}
+
+func buildShopifyEvent(ev *event) ([]string, string) {
+	header, body := buildShopify(ev)
+	for i := range header {
+		header[i] = strings.TrimPrefix(header[i], "X-")
+	}
+	return header, body
+}
+
+func verifyShopifyEvent(r *harness.UpstreamRequest) bool {
+	return r.Header.Get("Shopify-Hmac-Sha256") == genuine().base64MAC(string(r.Body))
+}
+
+// buildTwilio builds an incoming message, or a status callback if the event has a note.
+func buildTwilio(ev *event) ([]string, string) {
+	form := url.Values{"MessageSid": {ev.id}, "From": {"+15005550006"}}
+	if ev.note != "" {
+		form.Set("MessageStatus", ev.note)
+	}
+	return []string{"Content-Type: application/x-www-form-urlencoded", "Authorization: " + basicAuth(ev.key)}, form.Encode()
 }
 
 func buildSlack(ev *event) ([]string, string) {
