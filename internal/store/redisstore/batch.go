@@ -139,8 +139,8 @@ func (*batchHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proc
 // isLarge reports whether cmd has a large argument or requests a large reply.
 func isLarge(cmd redis.Cmder) bool {
 	return slices.ContainsFunc(cmd.Args(), func(arg any) bool {
-		if s, ok := arg.(*string); ok {
-			return len(*s) >= largeArgument
+		if data, ok := arg.([]byte); ok {
+			return len(data) >= largeArgument
 		}
 		return arg == noSizeLimit
 	})

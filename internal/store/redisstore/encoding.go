@@ -30,37 +30,44 @@ func writtenVersion(expected driver.Version, next driver.Entry) driver.Version {
 func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry) (*invocation, error) {
 	in := s.newInvocation(s.swap, id)
 	if driver.IsListed(id) && s.updatesIndex() {
-		in.addIndex(&s.indexKey)
+		in.addIndex(s.indexKey)
 	}
-	in.expected = encodeVersion(expected)
 	if next.IsDelete() {
-		return in.with(&in.expected, ""), nil
+		return in.with(encodeVersion(expected), ""), nil
 	}
 
 	version := writtenVersion(expected, next)
 	if version.State == driver.Free || len(version.Token) != driver.TokenLength {
 		return nil, errors.New("invalid entry: the state is missing or the token has the wrong length")
 	}
+	in.with(encodeVersion(expected), encodeVersion(version))
 
-	claims := version.State == driver.Claimed
-	keepsLease := claims && next.Lease == 0
-	partial := next.TTL == 0 || next.Data == nil || keepsLease
-	in.ttl = driver.Millis(next.TTL)
-	if expected.State != driver.Free && partial {
-		in.value = string(next.Data)
-		return in.with(&in.expected, encodeVersion(version), &in.ttl,
-			&in.value, driver.Millis(next.Lease), next.Data == nil), nil
+	ttl := driver.Millis(next.TTL)
+	lease := driver.Millis(next.Lease)
+	keepsData := next.Data == nil
+	keepsLease := version.State == driver.Claimed && lease == 0
+	isPartial := ttl == 0 || keepsData || keepsLease
+	if isPartial && expected.State != driver.Free {
+		// The script builds the value, because it needs parts of the stored one.
+		return in.with(ttl, next.Data, lease, keepsData), nil
 	}
 
 	var margin int64
-	if claims {
-		in.ttl = max(in.ttl, driver.Millis(next.Lease))
-		margin = in.ttl - driver.Millis(next.Lease)
+	if version.State == driver.Claimed {
+		ttl = max(ttl, lease)
+		margin = ttl - lease
 	}
-	digits := strconv.AppendInt(make([]byte, 0, 14), margin, 10)
-	in.value = "id2" + stateLetters[version.State:version.State+1] + string(version.Token) + "00000000000000"[len(digits):] + string(digits) + string(next.Data)
-	in.next = in.value[:versionLength]
-	return in.with(&in.expected, &in.next, &in.ttl, &in.value), nil
+	return in.with(ttl, encodeValue(version, margin, next.Data)), nil
+}
+
+// encodeValue returns the Redis string for an entry.
+func encodeValue(v driver.Version, margin int64, data []byte) []byte {
+	value := make([]byte, 0, headerLength+len(data))
+	value = append(value, encodeVersion(v)...)
+	digits := strconv.FormatInt(margin, 10)
+	value = append(value, "00000000000000"[len(digits):]...)
+	value = append(value, digits...)
+	return append(value, data...)
 }
 
 // decode parses the entry in a reply from luaGet or luaSwap.

@@ -27,29 +27,29 @@ const (
 type script struct {
 	source string
 	sha    string // SHA-1 of source, for EVALSHA
+	call   []any  // the arguments that begin every invocation
 }
 
 func newScript(source string) *script {
 	source = luaFail + source
-	return &script{source, redis.NewScript(source).Hash()}
+	sha := redis.NewScript(source).Hash()
+	return &script{source: source, sha: sha, call: []any{"evalsha", sha}}
 }
 
 // An invocation is a script with its key and arguments.
 type invocation struct {
 	script  *script
+	key     string
 	args    []any // the EVALSHA command
 	indexed bool  // the index is the second key
-
-	// args refers to these fields, because converting a value to an interface would allocate.
-	array                      [11]any
-	key, expected, next, value string
-	ttl                        int64
 }
 
+// maxArgs is the length of the longest EVALSHA command, a partial update with the index.
+const maxArgs = 11
+
 func (s *Store) newInvocation(sc *script, id driver.ID) *invocation {
-	in := &invocation{script: sc, key: s.key(id)}
-	in.args = in.array[:0]
-	return in.with("evalsha", &sc.sha, 1, &in.key)
+	in := &invocation{script: sc, key: s.key(id), args: make([]any, 0, maxArgs)}
+	return in.with(sc.call...).with(1, in.key)
 }
 
 // with appends arguments and returns in.
@@ -59,14 +59,16 @@ func (in *invocation) with(args ...any) *invocation {
 }
 
 // addIndex adds the index as the second key. It must be called before any argument is added.
-func (in *invocation) addIndex(key *string) {
+func (in *invocation) addIndex(key string) {
 	in.with(key)
-	in.args[2], in.indexed = 2, true
+	in.args[2] = 2 // the number of keys
+	in.indexed = true
 }
 
 // removeIndex undoes addIndex. It copies the arguments, because a batch may still refer to them.
 func (in *invocation) removeIndex() {
-	in.args, in.indexed = slices.Concat(in.args[:2], []any{1, &in.key}, in.args[5:]), false
+	in.args = slices.Concat(in.args[:2], []any{1, in.key}, in.args[5:])
+	in.indexed = false
 }
 
 // luaFail is prepended to every script. It defines the Lua function "fail", which converts an error
