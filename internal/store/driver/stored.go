@@ -13,6 +13,8 @@ type Stored struct {
 	LeaseEnd int64 // time at which the lease expires; meaningful only for a claim
 	Expiry   int64 // the entry does not exist at or after this time
 	Data     []byte
+
+	Succeeded bool // the entry is marked as a success
 }
 
 // A Change is the effect of a Swap on an entry.
@@ -64,6 +66,7 @@ func (s *Stored) Swap(now int64, expected Version, next Entry) (Stored, Change) 
 	if next.Data != nil {
 		updated.Data = next.Data
 	}
+	updated.Succeeded = next.MarksSuccess()
 	return updated, Put
 }
 

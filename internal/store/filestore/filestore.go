@@ -189,6 +189,10 @@ func (s *Store) readError(err error) error {
 	}
 }
 
+// skipsPerRead is the number of skipped successes that count as one entry toward the limit of a
+// page. They must count, because a long read transaction keeps the file from growing.
+const skipsPerRead = 16
+
 // List implements driver.Store. Entries are numbered in the order in which they were written, and
 // the cursor is the number of the last entry examined. An entry that changes during the iteration
 // gets a higher number, so it may be returned again.
@@ -215,12 +219,14 @@ func (s *Store) List(
 
 		c, now := tx.Bucket([]byte(bucketName)).Cursor(), s.now()
 		k, v := c.Seek(key(after + 1))
-		for ; k != nil && limit > 0; k, v = c.Next() {
-			limit--
+		for read, skipped := 0, 0; k != nil && read+skipped/skipsPerRead < limit; k, v = c.Next() {
 			after = binary.BigEndian.Uint64(k)
-			e := listedEntry(after, v, now)
-			matches := filter == driver.Free || e.State == filter
-			if e.State != driver.Free && matches {
+			if filter == driver.MayHaveFailed && isSuccess(after, v) {
+				skipped++
+				continue
+			}
+			read++
+			if e := listedEntry(after, v, now); filter.Selects(e.State) {
 				page = append(page, e)
 			}
 		}

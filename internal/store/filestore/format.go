@@ -20,7 +20,7 @@ import (
 //	4  CRC-32C of the entry number and the rest of the header
 //	4  CRC-32C of the data
 //	1  state
-//	8  end of the lease, in Unix milliseconds
+//	8  end of the lease, in Unix milliseconds; for a success, its successMark
 //	8  expiration time, in Unix milliseconds
 //	1  token length, followed by the token
 //	2  ID length, followed by the ID
@@ -43,12 +43,25 @@ func encode(number uint64, id driver.ID, stored driver.Stored) []byte {
 	b := make([]byte, 4, headerFixed+len(stored.Token)+len(id)+len(stored.Data))
 	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(stored.Data, castagnoli()))
 	b = append(b, byte(stored.State))
+	if stored.Succeeded {
+		stored.LeaseEnd = successMark(number)
+	}
 	b = binary.BigEndian.AppendUint64(b, uint64(stored.LeaseEnd))
 	b = binary.BigEndian.AppendUint64(b, uint64(stored.Expiry))
 	b = append(append(b, byte(len(stored.Token))), stored.Token...)
 	b = append(binary.BigEndian.AppendUint16(b, uint16(len(id))), id...)
 	binary.BigEndian.PutUint32(b, headerSum(number, b))
 	return append(b, stored.Data...)
+}
+
+// successMark returns the value that marks the entry with the given number as a success. It takes
+// the place of the lease, which a record doesn't need. A change that copies it gives the entry
+// another number, so the mark never outlives the data that it describes.
+func successMark(number uint64) int64 { return -int64(number) }
+
+// isSuccess reports whether an encoded entry is marked as a success. It verifies no checksum.
+func isSuccess(number uint64, b []byte) bool {
+	return len(b) >= headerFixed && int64(binary.BigEndian.Uint64(b[9:])) == successMark(number)
 }
 
 // decode parses and verifies an entry's header. The returned Data aliases b and is not verified.

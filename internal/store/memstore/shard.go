@@ -68,10 +68,12 @@ func (s *shard) list(page []driver.Entry, filter driver.State) ([]driver.Entry, 
 	defer s.mu.RUnlock()
 	now := s.now()
 	for _, it := range s.items {
+		if filter == driver.MayHaveFailed && it.succeeded {
+			continue
+		}
 		stored := it.stored()
 		e := stored.Entry(driver.ID(it.id()), now)
-		matches := filter == driver.Free || e.State == filter
-		if e.State == driver.Free || !matches || !driver.IsListed(e.ID) {
+		if !filter.Selects(e.State) || !driver.IsListed(e.ID) {
 			continue
 		}
 		if e.Size > driver.MaxListedData {
@@ -117,6 +119,7 @@ type item struct {
 	idLength         uint16
 	tokenLength      uint8
 	state            driver.State
+	succeeded        bool
 }
 
 func newItem(id driver.ID, it driver.Stored) item {
@@ -124,7 +127,7 @@ func newItem(id driver.ID, it driver.Stored) item {
 	b = append(append(append(b, id...), it.Token...), it.Data...)
 	return item{
 		bytes: b, leaseEnd: it.LeaseEnd, expiry: it.Expiry, idLength: uint16(len(id)),
-		tokenLength: uint8(len(it.Token)), state: it.State,
+		tokenLength: uint8(len(it.Token)), state: it.State, succeeded: it.Succeeded,
 	}
 }
 

@@ -52,8 +52,12 @@ func (s *Store) Check(ctx context.Context) (warnings []driver.Warning, _ error) 
 	if cached := h.server.Load(); cached != nil {
 		warnings = slices.Clone(*cached)
 	} else {
-		warnings = s.checkServer(ctx)
+		warnings = s.checkOnce(ctx)
 	}
+	if failure := s.indexer.failure.Load(); failure != nil {
+		warnings = append(warnings, *failure)
+	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.purgeErr == nil {
@@ -66,6 +70,22 @@ func (s *Store) Check(ctx context.Context) (warnings []driver.Warning, _ error) 
 	return append(warnings, driver.Warning{Text: text}), nil
 }
 
+// checkOnce returns the warnings about the server, and caches them if they are final. It also
+// starts the build of missing indexes, if that is allowed.
+func (s *Store) checkOnce(ctx context.Context) []driver.Warning {
+	warnings, unindexed, err := s.checkServer(ctx)
+	switch {
+	case unindexed && s.autoMigrate:
+		task.Signal(s.indexer.needed, struct{}{})
+	case unindexed:
+		warnings = append(warnings, driver.Warning{Advisory: true, Text: missingIndex})
+	}
+	if s.tableSeen.Load() && isConclusive(err) {
+		s.health.server.Store(new(slices.Clone(warnings)))
+	}
+	return warnings
+}
+
 // Inspect implements driver.Inspector. It cannot see replication at the storage level, which some
 // managed services use.
 func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err error) {
@@ -73,12 +93,12 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 	if err := s.queryRow(ctx, s.sql.inspect, nil, &fsync, &standbys, &synchronous); err != nil {
 		return nil, nil, err
 	}
-	for _, w := range s.checkServer(ctx) {
-		if w.Advisory { // not a risk, so it must not make a strict check fail
-			settings = append(settings, w.Text)
-		} else {
-			warnings = append(warnings, w.Text)
-		}
+	risks, unindexed, _ := s.checkServer(ctx) // as in Check, an error only means fewer warnings
+	for _, w := range risks {
+		warnings = append(warnings, w.Text)
+	}
+	if unindexed { // not a risk, so it must not make a strict check fail
+		settings = append(settings, missingIndex)
 	}
 	replication := "unknown (no standby is connected)"
 	if synchronous {
@@ -92,26 +112,20 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 }
 
 // checkServer returns warnings about server settings that can cause lost or duplicate claims, and
-// an advisory one if the table lacks its optional index.
-func (s *Store) checkServer(ctx context.Context) (warnings []driver.Warning) {
+// reports whether the table lacks an optional index.
+func (s *Store) checkServer(ctx context.Context) (warnings []driver.Warning, unindexed bool, err error) {
 	s.findHost(ctx)
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	fsync, bidirectional, unindexed := true, false, false
-	err := s.queryRow(ctx, s.sql.check, nil, &fsync, &bidirectional, &unindexed)
+	fsync, bidirectional := true, false
+	err = s.queryRow(ctx, s.sql.check, nil, &fsync, &bidirectional, &unindexed)
 	if !fsync {
 		warnings = append(warnings, driver.Warning{Text: "PostgreSQL may lose claims if its host crashes, because fsync is off. Lost claims cause duplicate executions; turn fsync on"})
 	}
 	if bidirectional {
 		warnings = append(warnings, driver.Warning{Text: "PostgreSQL replication is bidirectional, so a request is executed twice if its key is claimed on two servers at once; connect all idemproxy instances to the same server, or exclude the table from replication"})
 	}
-	if unindexed {
-		warnings = append(warnings, driver.Warning{Advisory: true, Text: "counting unknown outcomes reads the whole PostgreSQL table, which delays their alert; `idemproxy schema postgres` shows how to add the missing index without blocking requests"})
-	}
-	if s.tableSeen.Load() && isConclusive(err) {
-		s.health.server.Store(new(slices.Clone(warnings)))
-	}
-	return warnings
+	return warnings, unindexed, err
 }
 
 // isConclusive reports whether a query that ended with err succeeded, or got a lasting error from

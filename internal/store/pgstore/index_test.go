@@ -1,10 +1,13 @@
 package pgstore_test
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"idemproxy/internal/setting"
 	"idemproxy/internal/store/driver"
@@ -37,7 +40,7 @@ func TestPartialIndex(t *testing.T) {
 	server.Exec(`INSERT INTO idemproxy.idempotency_keys SELECT 'p:' || rpad(md5(n::text), 43, 'x'),
 		CASE WHEN n <= 5 THEN 1 + n % 2 ELSE 3 END, '', now(), now() + interval '1 hour', '' FROM generate_series(1, 4999) n`)
 	advised := func() bool {
-		s := open(t, server.URL(), "p:", nil)
+		s := open(t, server.URL(), "p:", func(c *pgstore.Config) { c.AutoMigrate = false })
 		warnings, _ := s.Check(t.Context())
 		advisory := slices.ContainsFunc(warnings, func(w driver.Warning) bool { return w.Advisory })
 		if settings, _, err := s.Inspect(t.Context()); err != nil || (len(settings) > 1) != advisory {
@@ -85,4 +88,174 @@ func TestPartialIndex(t *testing.T) {
 	defer reader.Close()
 	wantState(t, reader, "id", driver.Free)
 	wantUnknownPages(t, reader, 10)
+}
+
+// startUnindexed starts a server whose table has no index of failures. It holds 4,994 successes and
+// five failures.
+func startUnindexed(t *testing.T) *testenv.PostgresServer {
+	t.Helper()
+	server := testenv.StartPostgres(t)
+	server.Exec(pgstore.Schema("idemproxy.idempotency_keys"))
+	server.Exec(`DROP INDEX idemproxy.idempotency_keys_failed;
+		INSERT INTO idemproxy.idempotency_keys SELECT 'p:' || rpad(md5(n::text), 43, 'x'), 3, '',
+		now() + CASE WHEN n <= 5 THEN interval '0' ELSE '1 hour' END, now() + interval '1 hour', '' FROM generate_series(1, 4999) n`)
+	return server
+}
+
+// failurePages checks that a listing finds the five failures, and returns the number of its pages.
+func failurePages(t *testing.T, s *pgstore.Store) (pages int) {
+	t.Helper()
+	found := 0
+	for cursor := ""; pages == 0 || cursor != ""; pages++ {
+		page, next, err := s.List(t.Context(), driver.MayHaveFailed, cursor, 500)
+		if err != nil {
+			t.Fatal(err)
+		}
+		found += len(page)
+		cursor = next
+	}
+	if found != 5 {
+		t.Fatalf("found %d failures, want 5", found)
+	}
+	return pages
+}
+
+// beginWrite opens a transaction that every index build must wait for, and returns a function that
+// ends it.
+func beginWrite(t *testing.T, server *testenv.PostgresServer) (end func()) {
+	t.Helper()
+	conn, err := pgx.Connect(t.Context(), server.URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	end = func() { _ = conn.Close(context.Background()) }
+	t.Cleanup(end)
+	if _, err := conn.Exec(t.Context(), "BEGIN; LOCK idemproxy.idempotency_keys IN ROW EXCLUSIVE MODE"); err != nil {
+		t.Fatal(err)
+	}
+	return end
+}
+
+func awaitBuild(t *testing.T, server *testenv.PostgresServer) {
+	t.Helper()
+	testenv.Eventually(t, "a build to wait", func() bool {
+		return server.Query("SELECT count(*) FROM pg_stat_progress_create_index WHERE phase LIKE 'waiting%'") == 1
+	})
+}
+
+// advice returns the advisory warning of Check, or "".
+func advice(t *testing.T, s *pgstore.Store) string {
+	warnings, _ := s.Check(t.Context())
+	for _, w := range warnings {
+		if w.Advisory {
+			return w.Text
+		}
+	}
+	return ""
+}
+
+func TestIndexIsAdded(t *testing.T) {
+	t.Parallel()
+	server := startUnindexed(t)
+	endWrite := beginWrite(t, server)
+	var instances []*pgstore.Store
+	for range 3 {
+		s := open(t, server.URL(), "p:", func(c *pgstore.Config) { c.MaxConns = 1 })
+		if text := advice(t, s); text != "" {
+			t.Errorf("got advice for an index that the store adds itself: %s", text)
+		}
+		instances = append(instances, s)
+	}
+
+	// A waiting build blocks no call, even of the instance that runs it.
+	awaitBuild(t, server)
+	for _, s := range instances {
+		mustSwap(t, s, driver.ID(driver.NewToken()), free, newClaim())
+		if pages := failurePages(t, s); pages < 10 {
+			t.Errorf("got %d pages from an unfinished index, want a scan", pages)
+		}
+	}
+
+	// An interrupted build leaves an invalid index, which the next attempt replaces.
+	server.Exec("SELECT pg_terminate_backend(pid) FROM pg_stat_progress_create_index")
+	endWrite()
+	for _, s := range instances {
+		testenv.Eventually(t, "the index", func() bool { return failurePages(t, s) == 1 && advice(t, s) == "" })
+	}
+}
+
+func TestIndexNeedsOwner(t *testing.T) {
+	t.Parallel()
+	server := startUnindexed(t)
+	server.Exec(`CREATE ROLE writer LOGIN; GRANT USAGE ON SCHEMA idemproxy TO writer;
+		GRANT SELECT, INSERT, UPDATE, DELETE ON idemproxy.idempotency_keys TO writer`)
+	s := open(t, strings.Replace(server.URL(), "postgres@", "writer@", 1), "p:", nil)
+	testenv.Eventually(t, "advice", func() bool { return strings.Contains(advice(t, s), "must be owner") })
+
+	// The user can still mark a success, and the listing skips it.
+	success := newRecord()
+	success.Token = driver.NewToken()
+	success.Succeeded = true
+	mustSwap(t, s, driver.ID(strings.Repeat("a", 43)), free, success)
+	failurePages(t, s)
+}
+
+// TestIndexBuildYields checks that a build gives up the only connection of a pooler.
+func TestIndexBuildYields(t *testing.T) {
+	t.Parallel()
+	server := startUnindexed(t)
+	c := pgstore.DefaultConfig()
+	c.URL = setting.Secret(testenv.StartPgBouncerWithPool(t, server, 1))
+	s, err := pgstore.Open(c, "p:", 5*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+
+	endWrite := beginWrite(t, server)
+	advice(t, s)
+	awaitBuild(t, server)
+	mustSwap(t, s, "id", free, newClaim())
+	endWrite()
+	testenv.Eventually(t, "the index", func() bool { return failurePages(t, s) == 1 })
+}
+
+// TestEmptiedIndexIsUsed covers a table whose unmarked rows have expired. Its index of failures is
+// then large and almost empty, and looks expensive to the planner.
+func TestEmptiedIndexIsUsed(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartPostgres(t)
+	server.Exec(pgstore.Schema("idemproxy.idempotency_keys"))
+	server.Exec(`INSERT INTO idemproxy.idempotency_keys SELECT 'p:' || rpad(md5(n::text), 43, 'x'), 3, '',
+		now(), now() + interval '1 hour', '' FROM generate_series(1, 20000) n;
+		UPDATE idemproxy.idempotency_keys SET lease_until = expires_at
+		WHERE id NOT IN (SELECT id FROM idemproxy.idempotency_keys LIMIT 5)`)
+	server.Exec("VACUUM ANALYZE idemproxy.idempotency_keys")
+
+	s := open(t, server.URL(), "p:", nil)
+	failurePages(t, s)
+	_ = s.Close() // a session reports its statistics when it ends
+	testenv.Eventually(t, "a scan of the index", func() bool {
+		return server.Query("SELECT idx_scan FROM pg_stat_user_indexes WHERE indexrelname = 'idempotency_keys_failed'") > 0
+	})
+}
+
+// TestUnawareWriterRemovesMark changes a success as a version that doesn't know the mark does: it
+// sets either the TTL or the lease, and keeps the other.
+func TestUnawareWriterRemovesMark(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartPostgres(t)
+	for _, column := range []string{"expires_at", "lease_until"} {
+		s := open(t, server.URL(), "", nil)
+		success := newRecord()
+		success.Token = driver.NewToken()
+		success.Succeeded = true
+		mustSwap(t, s, driver.ID(strings.Repeat("a", 43)), free, success)
+		for want := range 2 {
+			if page, _, err := s.List(t.Context(), driver.MayHaveFailed, "", 10); err != nil || len(page) != want {
+				t.Fatalf("after %d changes of %s: got %d entries, %v", want, column, len(page), err)
+			}
+			server.Exec("UPDATE idemproxy.idempotency_keys SET data = 'error', " + column + " = clock_timestamp() + interval '1 hour'")
+		}
+	}
 }

@@ -21,7 +21,7 @@ const createTable = `CREATE TABLE IF NOT EXISTS {table} (
   id          text COLLATE "C" PRIMARY KEY, -- key_prefix followed by a hash of scope and key
   state       smallint    NOT NULL,         -- 1 claimed, 2 outcome unknown, 3 recorded
   token       text        NOT NULL,         -- fencing token of the holder
-  lease_until timestamptz NOT NULL,         -- end of a claim's lease
+  lease_until timestamptz NOT NULL,         -- end of a claim's lease; equals expires_at for a success
   expires_at  timestamptz NOT NULL,         -- the row is ignored from this time on
   data        bytea       NOT NULL
 ) WITH (
@@ -29,17 +29,39 @@ const createTable = `CREATE TABLE IF NOT EXISTS {table} (
   toast.autovacuum_vacuum_scale_factor = 0.01, toast.autovacuum_vacuum_threshold = 1000
 );
 CREATE INDEX IF NOT EXISTS {index} ON {table} (expires_at);
--- The next index is optional, and is created only for an empty table. To add it to a table in use, run
--- these statements one at a time, outside a transaction. The first only cleans up a failed attempt.
---   DROP INDEX CONCURRENTLY IF EXISTS {schema}.{unfinished};
---   CREATE INDEX CONCURRENTLY ` + unfinishedIndex + `;
-DO $$ BEGIN IF NOT EXISTS (SELECT FROM {table}) THEN CREATE INDEX IF NOT EXISTS ` + unfinishedIndex + `; END IF; END $$;
+-- The next indexes are optional, and are created here only for an empty table. To add them to a table in
+-- use, run these statements one at a time, outside a transaction. Each DROP only cleans up a failed attempt.
+--   ` + dropIndex + `{unfinished};
+--   ` + buildIndex + unfinishedIndex + `;
+--   ` + dropIndex + `{failed};
+--   ` + buildIndex + failedIndex + `;
+DO $$ BEGIN IF NOT EXISTS (SELECT FROM {table}) THEN
+  CREATE INDEX IF NOT EXISTS ` + unfinishedIndex + `;
+  CREATE INDEX IF NOT EXISTS ` + failedIndex + `;
+END IF; END $$;
 `
 
-// The partial index of claims and unknown outcomes lets List skip the records.
+// isSuccess is the mark of a success: a record that is settled, so its lease lasts until the row
+// expires. The mark needs no new column, which the database user might not be allowed to add.
+//
+// A writer that doesn't know the mark removes it, because every write of another outcome sets one
+// of the two times. Such a writer can produce the mark only if its record expires in the very
+// microsecond in which the claim's lease would have ended.
+const isSuccess = `(state = 3 AND lease_until = expires_at)`
+
+// The partial indexes let List skip the records, or the successes. A request that succeeds writes
+// nothing to the second one. Its operator class keeps the planner from using the primary key
+// instead, as it would once the index has many empty pages.
 const (
 	unfinishedIndex = `{unfinished} ON {table} (id) WHERE state <> 3`
-	hasIndex        = `EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('{schema}.{unfinished}') AND indisvalid)`
+	failedIndex     = `{failed} ON {table} (id text_pattern_ops) WHERE state = 3 AND lease_until <> expires_at`
+
+	hasUnfinishedIndex = `EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('{schema}.{unfinished}') AND indisvalid)`
+	hasFailedIndex     = `EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('{schema}.{failed}') AND indisvalid)`
+
+	// These statements block neither reads nor writes.
+	dropIndex  = `DROP INDEX CONCURRENTLY IF EXISTS {schema}.`
+	buildIndex = `CREATE INDEX CONCURRENTLY `
 )
 
 // sqlMigrate creates the schema and table in one transaction, serialized by an advisory lock. It
@@ -56,7 +78,8 @@ WHERE oid = to_regnamespace('{schema}') AND pg_has_role(nspowner, 'USAGE');
 //
 // The statements for Get and Swap take one array per column, so that one statement serves a whole
 // batch. A transaction runs sqlGet and then the writes, which return the IDs that they changed. The
-// statements use clock_timestamp() because now() does not advance while waiting for a lock.
+// statements use clock_timestamp() because now() does not advance while waiting for a lock. They
+// read it once for both of a row's times, so that equal durations give equal times; see isSuccess.
 //
 // Pipelining one statement per call would be fast only with prepared statements, which many poolers
 // lack.
@@ -73,8 +96,9 @@ const (
 	// transaction that keeps waiting. OFFSET 0 keeps the planner from turning the subquery into a
 	// join.
 	sqlInsert = `INSERT INTO {table} AS e (id, state, token, lease_until, expires_at, data)
-SELECT id, state, token, clock_timestamp() + lease * interval '1 ms', clock_timestamp() + ttl * interval '1 ms', coalesce(data, '')
-FROM ROWS FROM (unnest($1), unnest($2), unnest($3), unnest($4), unnest($5), unnest($6)) AS op (id, state, token, lease, ttl, data)
+SELECT id, state, token, now + lease * interval '1 ms', now + ttl * interval '1 ms', coalesce(data, '')
+FROM (SELECT *, clock_timestamp() AS now
+  FROM ROWS FROM (unnest($1), unnest($2), unnest($3), unnest($4), unnest($5), unnest($6)) AS op (id, state, token, lease, ttl, data)) op
 WHERE NOT EXISTS (SELECT FROM {table} WHERE id = op.id AND expires_at > clock_timestamp() OFFSET 0)
   AND (SELECT set_config('lock_timeout', $7::text, true)) IS NOT NULL
 ON CONFLICT (id) DO UPDATE SET state = excluded.state, token = excluded.token,
@@ -85,7 +109,8 @@ WHERE e.expires_at <= clock_timestamp() RETURNING id`
 	// the row is locked or has changed since the statement's snapshot, the join fails and the row
 	// is left alone.
 	lockExpected = `, LATERAL (
-  SELECT ctid, tableoid FROM {table} WHERE id = op.id AND token = op.old_token AND expires_at > clock_timestamp()
+  SELECT ctid, tableoid, clock_timestamp() AS now FROM {table}
+  WHERE id = op.id AND token = op.old_token AND expires_at > clock_timestamp()
     AND (state = op.old_state OR op.old_state = 2 AND state = 1 AND lease_until <= clock_timestamp())
   FOR UPDATE SKIP LOCKED) locked
 WHERE e.ctid = locked.ctid AND e.tableoid = locked.tableoid RETURNING e.id`
@@ -93,9 +118,9 @@ WHERE e.ctid = locked.ctid AND e.tableoid = locked.tableoid RETURNING e.id`
 	// sqlUpdate takes the parameters of sqlInsert, followed by the expected states and tokens. If a
 	// lease or TTL is 0, or data is NULL, the stored value is kept.
 	sqlUpdate = `UPDATE {table} e SET state = op.state, token = op.token,
-  lease_until = coalesce(clock_timestamp() + nullif(op.lease, 0) * interval '1 ms', e.lease_until),
-  expires_at = greatest(coalesce(clock_timestamp() + nullif(op.ttl, 0) * interval '1 ms', e.expires_at),
-    CASE op.state WHEN 1 THEN coalesce(clock_timestamp() + nullif(op.lease, 0) * interval '1 ms', e.lease_until) END),
+  lease_until = coalesce(locked.now + nullif(op.lease, 0) * interval '1 ms', e.lease_until),
+  expires_at = greatest(coalesce(locked.now + nullif(op.ttl, 0) * interval '1 ms', e.expires_at),
+    CASE op.state WHEN 1 THEN coalesce(locked.now + nullif(op.lease, 0) * interval '1 ms', e.lease_until) END),
   data = coalesce(op.data, e.data)
 FROM ROWS FROM (unnest($1), unnest($2), unnest($3), unnest($4), unnest($5), unnest($6), unnest($7), unnest($8))
   AS op (id, state, token, lease, ttl, data, old_state, old_token)` + lockExpected
@@ -106,12 +131,20 @@ USING ROWS FROM (unnest($1), unnest($2), unnest($3)) AS op (id, old_state, old_t
 
 	// sqlList selects the rows in a range of IDs. Its parameters are the lower and upper bounds
 	// (both exclusive), the size above which a row's data is omitted, the maximum number of rows,
-	// whether to omit the data of recorded responses, and whether to skip them if an index allows
-	// it. Without the index, the search for a page of other rows could read the whole table.
-	sqlList = `(` + listRange + ` AND state <> 3 AND $6 AND ` + hasIndex + ` ORDER BY id LIMIT $4)
-UNION ALL (` + listRange + ` AND NOT ($6 AND ` + hasIndex + `) ORDER BY id LIMIT $4) ORDER BY id`
-	listRange = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $3 AND NOT ($5 AND state = 3) THEN data END
-FROM {table} WHERE id > $1 AND id < $2`
+	// whether to skip all records, whether to skip successes, and whether to use the partial indexes
+	// if they exist.
+	//
+	// Without the indexes, skipped rows count toward the maximum, or the search for a page could
+	// read the whole table. The last row of a full page is the next cursor, so it is always returned.
+	// Two more columns say whether a row is skipped, and whether it is that last row.
+	sqlList = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $3 AND NOT skipped THEN data END, skipped, n = $4
+FROM (SELECT *, ($5 AND state = 3 OR $6 AND ` + isSuccess + `) AS skipped, row_number() OVER (ORDER BY id) AS n FROM (
+  (SELECT * FROM {table} WHERE ` + usesIndexes + ` AND id > $1 AND id < $2 AND state <> 3 ORDER BY id LIMIT $4)
+  UNION ALL (SELECT * FROM {table} WHERE ` + usesIndexes + ` AND $6 AND id ~>~ $1 AND id ~<~ $2
+    AND state = 3 AND lease_until <> expires_at ORDER BY id USING ~<~ LIMIT $4)
+  UNION ALL (SELECT * FROM {table} WHERE NOT ` + usesIndexes + ` AND id > $1 AND id < $2 ORDER BY id LIMIT $4)
+) found) page WHERE n < $4 AND NOT skipped OR n = $4 ORDER BY id`
+	usesIndexes = `($7 AND ` + hasUnfinishedIndex + ` AND ($5 OR ` + hasFailedIndex + `))`
 
 	// sqlPurge deletes expired rows, skipping locked ones. It takes a row limit and the expiration
 	// time to start from. It returns the number of rows deleted and their latest expiration time.
@@ -121,11 +154,16 @@ FROM {table} WHERE id > $1 AND id < $2`
 SELECT count(*), coalesce(max(expires_at), $2) FROM gone`
 
 	// sqlCheck returns whether fsync is on, whether the table may be replicated bidirectionally,
-	// and whether it lacks the partial index.
+	// and whether it lacks a partial index.
 	sqlCheck = `SELECT current_setting('fsync') = 'on', EXISTS (SELECT FROM pg_extension WHERE extname IN ('pgactive', 'bdr', 'spock'))
   OR EXISTS (SELECT FROM pg_publication_tables WHERE format('"%s"."%s"', schemaname, tablename) = '{table}')
   AND EXISTS (SELECT FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())),
-  to_regclass('{table}') IS NOT NULL AND NOT ` + hasIndex
+  to_regclass('{table}') IS NOT NULL AND NOT (` + hasUnfinishedIndex + ` AND ` + hasFailedIndex + `)`
+
+	// sqlIndexes returns whether each partial index is usable, and whether another session may be
+	// building an index of the table. The server hides the table of another user's build.
+	sqlIndexes = `SELECT ` + hasUnfinishedIndex + `, ` + hasFailedIndex + `, EXISTS (SELECT FROM pg_stat_progress_create_index
+  WHERE datname = current_database() AND coalesce(relid = to_regclass('{table}'), true))`
 
 	// sqlInspect returns the fsync setting, the number of standbys other than logical subscribers,
 	// and whether commits wait for a standby. It needs no privileges.
@@ -138,6 +176,9 @@ type statements struct {
 	migrate                                    string
 	list, purge, check, inspect, settings, get *statement
 	write                                      map[writeKind]*statement
+
+	indexes                      *statement
+	buildUnfinished, buildFailed []string
 }
 
 func newStatements(table string, lockTimeout time.Duration) statements {
@@ -146,7 +187,7 @@ func newStatements(table string, lockTimeout time.Duration) statements {
 	return statements{
 		migrate: r.Replace(sqlMigrate),
 		list: newStatement("list", r.Replace(sqlList), pgtype.TextOID, pgtype.TextOID,
-			pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID, pgtype.BoolOID),
+			pgtype.Int8OID, pgtype.Int8OID, pgtype.BoolOID, pgtype.BoolOID, pgtype.BoolOID),
 		purge:    newStatement("purge", r.Replace(sqlPurge), pgtype.Int8OID, pgtype.TimestamptzOID),
 		check:    newStatement("check", r.Replace(sqlCheck)),
 		inspect:  newStatement("inspect", sqlInspect),
@@ -157,6 +198,10 @@ func newStatements(table string, lockTimeout time.Duration) statements {
 			update: newStatement("update", r.Replace(sqlUpdate), text, small, text, big, big, bytes, small, text),
 			remove: newStatement("delete", r.Replace(sqlDelete), text, small, text),
 		},
+
+		indexes:         newStatement("indexes", r.Replace(sqlIndexes)),
+		buildUnfinished: []string{r.Replace(dropIndex + "{unfinished}"), r.Replace(buildIndex + unfinishedIndex)},
+		buildFailed:     []string{r.Replace(dropIndex + "{failed}"), r.Replace(buildIndex + failedIndex)},
 	}
 }
 
@@ -172,6 +217,6 @@ func Schema(name string) string {
 func nameReplacer(table string) *strings.Replacer {
 	schema, name, _ := strings.Cut(table, ".")
 	return strings.NewReplacer("{schema}", pgx.Identifier{schema}.Sanitize(),
-		"{unfinished}", pgx.Identifier{name + "_unfinished"}.Sanitize(),
+		"{unfinished}", pgx.Identifier{name + "_unfinished"}.Sanitize(), "{failed}", pgx.Identifier{name + "_failed"}.Sanitize(),
 		"{table}", pgx.Identifier{schema, name}.Sanitize(), "{index}", pgx.Identifier{name + "_expires_at"}.Sanitize())
 }

@@ -53,9 +53,12 @@ func (s *Store) newSwap(id driver.ID, expected driver.Version, next driver.Entry
 	}
 
 	var margin int64
-	if version.State == driver.Claimed {
+	switch {
+	case version.State == driver.Claimed:
 		ttl = max(ttl, lease)
 		margin = ttl - lease
+	case next.MarksSuccess():
+		margin = successMark
 	}
 	return in.with(ttl, encodeValue(version, margin, next.Data)), nil
 }
@@ -68,6 +71,18 @@ func encodeValue(v driver.Version, margin int64, data []byte) []byte {
 	value = append(value, "00000000000000"[len(digits):]...)
 	value = append(value, digits...)
 	return append(value, data...)
+}
+
+// isRecord reports whether header, the start of a stored value, belongs to a recorded response.
+func isRecord(header string) bool { return strings.HasPrefix(header, "id2r") }
+
+// isSuccess reports whether header belongs to a record that is marked as a success.
+func isSuccess(header string) bool {
+	if !isRecord(header) || len(header) < headerLength {
+		return false
+	}
+	margin, err := strconv.Atoi(header[versionLength:headerLength])
+	return err == nil && margin == successMark
 }
 
 // decode parses the entry in a reply from luaGet or luaSwap.

@@ -56,28 +56,29 @@ func (s *Store) List(ctx context.Context, filter driver.State, from string, limi
 	ctx, cancel := context.WithTimeout(ctx, listTimeouts*s.timeout.Duration)
 	defer cancel()
 	var page []driver.Entry
-	if isUnfinished(filter) {
+	switch {
+	case isUnfinished(filter):
 		page, at, err = s.listUnfinished(ctx, at, limit)
-	} else {
-		page, at, err = s.scan(ctx, at, limit, false)
+	case filter == driver.MayHaveFailed:
+		// An index of failures would miss those of an instance that doesn't maintain it.
+		page, at, err = s.scan(ctx, at, limit, isSuccess)
+	default:
+		page, at, err = s.scan(ctx, at, limit, nil)
 	}
 	if err != nil {
 		return nil, "", storeError(err, false)
 	}
-	return slices.DeleteFunc(page, func(e driver.Entry) bool {
-		matches := filter == driver.Free || e.State == filter
-		return e.State == driver.Free || !matches
-	}), at.String(), nil
+	return slices.DeleteFunc(page, func(e driver.Entry) bool { return !filter.Selects(e.State) }), at.String(), nil
 }
 
 // listTimeouts is the time limit for a page, in multiples of store.timeout. A page takes up to six
 // round trips.
 const listTimeouts = 3
 
-// scan runs one SCAN, and returns the entries for the keys that it finds. With skipRecorded, it may
-// omit recorded responses, which make up most of the data.
+// scan runs one SCAN, and returns the entries for the keys that it finds. If skip is not nil, scan
+// first reads only the headers, and doesn't fetch the entries for which skip returns true.
 func (s *Store) scan(
-	ctx context.Context, at cursor, limit int, skipRecorded bool,
+	ctx context.Context, at cursor, limit int, skip func(header string) bool,
 ) (page []driver.Entry, next cursor, err error) {
 	masters, err := s.masters(ctx)
 	if err != nil {
@@ -104,23 +105,26 @@ func (s *Store) scan(
 	}
 
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !s.holdsOperation(key) })
-	if skipRecorded {
-		keys = withoutRecorded(ctx, master, keys)
+	if skip != nil {
+		keys = filterByHeader(ctx, master, keys, skip)
 	}
 	page, err = s.getAll(ctx, master, keys)
 	return page, next, err
 }
 
-// withoutRecorded omits the keys that are known to hold a recorded response. A plain command costs
-// the server much less than a script.
-func withoutRecorded(ctx context.Context, master redis.Cmdable, keys []string) (others []string) {
-	pipe, states := master.Pipeline(), make([]*redis.StringCmd, len(keys))
+// filterByHeader omits the keys for whose header skip returns true. A plain command costs the
+// server much less than a script.
+func filterByHeader(
+	ctx context.Context, master redis.Cmdable, keys []string, skip func(header string) bool,
+) (others []string) {
+	pipe := master.Pipeline()
+	headers := make([]*redis.StringCmd, len(keys))
 	for i, key := range keys {
-		states[i] = pipe.GetRange(ctx, key, 0, 3)
+		headers[i] = pipe.GetRange(ctx, key, 0, int64(headerLength)-1)
 	}
 	_, _ = pipe.Exec(ctx) // a key whose read has failed is kept
 	for i, key := range keys {
-		if states[i].Val() != "id2r" {
+		if !skip(headers[i].Val()) {
 			others = append(others, key)
 		}
 	}

@@ -14,10 +14,15 @@ import (
 //	3   the format version, "id2"
 //	1   the state: c (claimed), u (unknown), or r (recorded)
 //	22  the token
-//	14  the margin: for a claim, TTL minus lease in decimal milliseconds; otherwise zeros
+//	14  the margin: for a claim, TTL minus lease in decimal milliseconds; for a success,
+//	    successMark; otherwise zeros
 //
 // The remaining lease is PTTL minus the margin, so only the Redis server's clock matters.
 const (
+	// successMark is the margin of a record that is marked as a success. Every write replaces the
+	// margin, so the mark never outlives the data that it describes.
+	successMark = 1
+
 	// length of the header prefix that encodes a driver.Version
 	versionLength = len("id2c") + driver.TokenLength
 	headerLength  = versionLength + 14

@@ -31,6 +31,7 @@ func cases() []testCase {
 		{"no concurrent update is lost", testConcurrentUpdates},
 		{"entries are listed", testList},
 		{"listing is paginated", testListPagination},
+		{"only successes are skipped", testListMayHaveFailed},
 		{"a canceled context changes nothing", testCanceledContext},
 		{"a closed store returns ErrClosed", testClosed},
 		{"foreign entries are unreadable and preserved", testForeignEntries},

@@ -109,3 +109,51 @@ func testListPagination(s *tester) {
 		s.Errorf("got %d missing entries and %d pages, want none missing and at least 5 pages", len(permanent), pages)
 	}
 }
+
+// testListMayHaveFailed applies random writes, and compares the listing with a model: it must skip
+// exactly the entries whose latest write marked them as successes.
+func testListMayHaveFailed(s *tester) {
+	random := rand.New(rand.NewPCG(1, 2))
+	ids := make([]driver.ID, 30)
+	for i := range ids {
+		ids[i] = newID()
+	}
+	versions := map[driver.ID]driver.Version{}
+	marked := map[driver.ID]bool{}
+
+	for step := 1; step <= 240; step++ {
+		id := ids[random.IntN(len(ids))]
+		data := []byte("response")
+		writes := []driver.Entry{
+			{State: driver.Recorded, TTL: long, Data: data, Succeeded: true},
+			{State: driver.Recorded, TTL: long, Data: data, Succeeded: true},
+			{State: driver.Recorded, TTL: long, Data: data},
+			{State: driver.Claimed, Lease: long, TTL: long, Data: data},
+			{State: driver.Unknown, TTL: long, Data: data, Succeeded: true},
+		}
+		if versions[id] != free {
+			writes = append(writes,
+				driver.Entry{State: driver.Recorded, Data: data},
+				driver.Entry{State: driver.Recorded, TTL: long},
+				driver.Entry{State: driver.Unknown},
+				driver.Entry{})
+		}
+		next := writes[random.IntN(len(writes))]
+		if !next.IsDelete() {
+			next.Token = driver.NewToken()
+		}
+		s.mustSwap(id, versions[id], next)
+		versions[id] = next.Version()
+		marked[id] = next.Succeeded && next.State == driver.Recorded
+
+		if step%20 == 0 {
+			listed := s.list(driver.MayHaveFailed, 1+random.IntN(20))
+			for id, version := range versions {
+				e, got := listed[id]
+				if want := version != free && !marked[id]; got != want || got && string(e.Data) != "response" {
+					s.Fatalf("step %d: %s in state %d: got listed = %t with data %q, want %t", step, id, version.State, got, e.Data, want)
+				}
+			}
+		}
+	}
+}
