@@ -1,0 +1,58 @@
+package keyadmin_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"idemproxy/internal/control/keyadmin"
+	"idemproxy/internal/dedup"
+	"idemproxy/internal/store/driver"
+)
+
+// A countingStore counts the entries that List returns.
+type countingStore struct {
+	driver.Store
+	listed int
+}
+
+func (s *countingStore) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+	page, next, err := s.Store.List(ctx, filter, cursor, limit)
+	s.listed += len(page)
+	return page, next, err
+}
+
+func TestListReadsSuccessesOnlyIfTheyCanMatch(t *testing.T) {
+	withStore(t, func(t *testing.T, store driver.Store) {
+		ledger := dedup.NewLedger(store, "a")
+		r := newRule("payments")
+		for i, record := range []dedup.Record{{Status: 201}, {Status: 303}, {Status: 400}, {Status: 500}, {Status: 200, MatchesErrorIf: true}} {
+			record.Time = time.Now()
+			must(t, ledger.Claim(t.Context(), r, newOperation(r, fmt.Sprint(i))).Claim.Complete(t.Context(), &record))
+		}
+		must(t, ledger.Claim(t.Context(), r, newOperation(r, "unknown")).Claim.MarkUnknown(t.Context(), "reset"))
+
+		for _, tc := range []struct {
+			filter        keyadmin.Filter
+			matches, read int
+		}{
+			{keyadmin.Filter{}, 6, 6},
+			{keyadmin.Filter{Status: "2xx"}, 2, 6},
+			{keyadmin.Filter{Status: "303"}, 1, 6},
+			{keyadmin.Filter{Failed: true}, 4, 4},
+			{keyadmin.Filter{Failed: true, State: dedup.KeyCompleted}, 3, 4},
+			{keyadmin.Filter{Failed: true, State: dedup.KeyUnknown}, 1, 1},
+			{keyadmin.Filter{Status: "400"}, 1, 4},
+			{keyadmin.Filter{Status: "5xx"}, 2, 4},
+			{keyadmin.Filter{Reference: "other"}, 0, 4},
+		} {
+			counter := &countingStore{Store: store}
+			page, err := keyadmin.Admin{Store: counter}.List(t.Context(), tc.filter, "", 1000)
+			must(t, err)
+			if len(page.Keys) != tc.matches || counter.listed != tc.read {
+				t.Errorf("%+v: got %d matches among %d entries, want %d among %d", tc.filter, len(page.Keys), counter.listed, tc.matches, tc.read)
+			}
+		}
+	})
+}
