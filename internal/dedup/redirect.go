@@ -110,6 +110,9 @@ func nextHop(root driver.ID, e driver.Entry) driver.ID {
 	return hopID(root, location.RequestURI())
 }
 
+// IsRedirect reports whether e is a recorded redirect that may lead to another hop.
+func IsRedirect(e driver.Entry) bool { return nextHop(e.ID, e) != "" }
+
 // ReadChain returns the redirect chain that starts at the given entry: the entry itself, followed
 // by all existing hops. It accesses the store only if the entry is a recorded redirect.
 func ReadChain(ctx context.Context, store driver.Store, first driver.Entry) ([]driver.Entry, error) {

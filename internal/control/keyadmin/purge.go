@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/store/driver"
@@ -24,11 +27,8 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 			return PurgeResult{}, err
 		}
 		removed := map[driver.ID]bool{}
-		for _, e := range entries {
-			if err = k.purgeChain(ctx, f, e, removed); err != nil {
-				err = fmt.Errorf("purge keys: %w", err)
-				break
-			}
+		if err == nil {
+			err = k.purgePage(ctx, f, entries, removed)
 		}
 		done = PurgeResult{Removed: done.Removed + len(removed), Next: page.Next}
 		err = k.audit(ctx, Action{Action: ActionPurge, State: f.State, Route: f.Route, Keys: done.Removed}, err)
@@ -36,6 +36,69 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 			return done, err
 		}
 	}
+}
+
+// purgePage removes the listed entries, which match f, and adds the ID of each entry that it deletes
+// to the removed map.
+//
+// Most entries are deleted concurrently. Redirects are not, because their chains can overlap and
+// must be deleted in order. Neither are entries without data, which may be too large to be in memory
+// together.
+func (k Admin) purgePage(ctx context.Context, f Filter, entries []driver.Entry, removed map[driver.ID]bool) error {
+	var independent, others []driver.Entry
+	for _, e := range entries {
+		switch {
+		case e.State == driver.Claimed:
+		case e.Data == nil || dedup.IsRedirect(e):
+			others = append(others, e)
+		default:
+			independent = append(independent, e)
+		}
+	}
+
+	err := k.removeAll(ctx, independent, removed)
+	for i := 0; i < len(others) && err == nil; i++ {
+		err = k.purgeChain(ctx, f, others[i], removed)
+	}
+	if err != nil {
+		return fmt.Errorf("purge keys: %w", err)
+	}
+	return nil
+}
+
+// concurrentRemovals is the number of deletions that may share a round trip or a disk write.
+const concurrentRemovals = 64
+
+// removeAll deletes the entries that have not changed, and adds their IDs to the removed map. After
+// an error, it starts no more deletions, but lets the running ones finish, so that they are counted.
+func (k Admin) removeAll(ctx context.Context, entries []driver.Entry, removed map[driver.ID]bool) error {
+	var mu sync.Mutex
+	var deleted []driver.Entry
+	group, untilError := errgroup.WithContext(context.WithoutCancel(ctx))
+	group.SetLimit(concurrentRemovals)
+	for _, e := range entries {
+		group.Go(func() error {
+			if untilError.Err() != nil {
+				return nil
+			}
+			if _, swapped, err := k.Store.Swap(ctx, e.ID, e.Version(), driver.Entry{}); err != nil || !swapped {
+				return err
+			}
+			dedup.FreeParts(ctx, k.Store, e)
+
+			mu.Lock()
+			defer mu.Unlock()
+			if !removed[e.ID] { // a page can list an entry twice
+				removed[e.ID] = true
+				deleted = append(deleted, e)
+			}
+			return nil
+		})
+	}
+	err := group.Wait()
+
+	dedup.FreeSlots(context.WithoutCancel(ctx), k.Store, deleted...)
+	return err
 }
 
 // purgeChain removes the redirect chain that starts at first, in reverse order, and adds the ID of
