@@ -22,6 +22,7 @@ type feature struct {
 func features() []feature {
 	return slices.Concat(
 		routeFeatures(),
+		keyFeatures(),
 	)
 }
 
