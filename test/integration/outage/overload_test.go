@@ -17,10 +17,10 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// fromGuide returns a code block of the overload guide, beginning at start.
+// fromGuide returns a code block of the example, beginning at start.
 func fromGuide(t *testing.T, start string) string {
 	t.Helper()
-	return excerpt(t, "docs/guides/overload.md", start, "\n```")
+	return excerpt(t, "examples/not-executed/README.md", start, "\n```")
 }
 
 // atLeastOnce returns the documented setting for that policy.
