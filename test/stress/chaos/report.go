@@ -28,12 +28,6 @@ func (v *result) write() error {
 	if slices.Contains(summarized, v.name) {
 		rows = append(rows, row{"docs/concepts/guarantees.md", "double executions", []any{v.description, v.keyCount, v.found[executedTwice]}})
 	}
-	if v.only != "" && v.section == onRedis && !v.forgets {
-		rows = append(rows, row{"test/stress/chaos/README.md", "policies", []any{v.keyCount, v.share(v.rejected), v.share(v.found[executedTwice])}})
-	}
-	if r := v.resending; v.only == resend {
-		rows = append(rows, row{"test/stress/chaos/README.md", "resends", []any{r.keys, r.resent, v.found[forgotten], v.found[executedTwice], r.falseDecline, r.unknown + r.abandoned}})
-	}
 
 	for _, t := range rows {
 		if err := setRow(t.page, t.table, v.name, append(t.cells, v.version)); err != nil {
