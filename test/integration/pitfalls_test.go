@@ -54,7 +54,7 @@ func TestJWTRecipeLetsClientsRefresh(t *testing.T) {
 			harness.Created(w, r)
 		}
 	}
-	recipe := find(t, "docs/reference/rules.md", "(?s)### Bearer tokens.*?\n(routes:\n.*?)```")
+	recipe := find(t, "docs/guides/identity.md", "(?s)## Bearer tokens.*?\n(routes:\n.*?)```")
 	recipe = regexp.MustCompile(`jwks_url: .*`).ReplaceAllLiteralString(recipe, "secret_file: "+file)
 	unexempted, _, _ := strings.Cut(recipe, "  - {name: auth")
 	for _, c := range []struct {
