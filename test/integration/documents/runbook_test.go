@@ -18,6 +18,46 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
+// runbookProxySetup starts a proxy with the route that the runbook's commands name.
+const runbookProxySetup = `
+head -c 32 /dev/urandom | base64 >control-token
+cat >idemproxy.yaml <<END
+upstream: {url: "http://127.0.0.1:3000", health_path: /health}
+store: {type: file, file: {path: idemproxy.db}}
+control: {listen: "127.0.0.1:9091", token_file: control-token}
+routes: [{name: payments, path: /payments, identity_header: X-Account, reference: {json: /reference}}]
+END
+idemproxy serve -c idemproxy.yaml
+`
+
+// runbookSetup creates the incident that the runbook resolves: a success, three lost responses, a
+// rejection, and a lost response without a reference. It also copies the runbook's script, with the
+// session's port in place of the documented one.
+const runbookSetup = `
+idemproxy demo --api 127.0.0.1:3000` + runbookProxySetup + `
+pay() { curl -s "http://127.0.0.1:8080/payments$2" -H 'X-Account: acme' -H "Idempotency-Key: order-$1" -d "$3"; }
+pay 0 '' '{"amount": 1999, "reference": "inv-0"}'
+for n in 1 2 3; do pay $n '?drop=first' '{"amount": 1999, "reference": "inv-'$n'"}'; done
+pay 4 '' '{"amount": "all", "reference": "inv-4"}'
+pay 5 '?drop=first' '{"amount": 1999}'
+echo '{"amount": 1999}' >payment.json
+sed 's|http://127.0.0.1:[0-9]*|http://127.0.0.1:3000|' examples/runbook/check.py >check.py
+export MIN_AGE=1ms
+until [ "$(idemproxy keys list -c idemproxy.yaml --failed --older-than 1ms --json | wc -l)" -eq 5 ]; do sleep 0.1; done
+`
+
+// runCheckScript is the command with which the runbook runs its script.
+const runCheckScript = "python3 check.py"
+
+// withCheckScript returns a block that saves the runbook's script, and then runs b. A test can edit
+// the script in the block's text, as a reader would edit the copy.
+func withCheckScript(t *testing.T, b block) block {
+	t.Helper()
+	testenv.RequireProgram(t, "python3")
+	b.text = "cat >check.py <<'END'\n" + readDocument(t, "examples/runbook/check.py") + "END\n" + b.text
+	return b
+}
+
 // TestRunbookKeepsPaymentsFromStrangers follows the runbook's bulk procedure after a stranger has
 // sent another account's reference during an outage.
 func TestRunbookKeepsPaymentsFromStrangers(t *testing.T) {
@@ -41,12 +81,10 @@ func TestRunbookKeepsPaymentsFromStrangers(t *testing.T) {
 	s := newSession(t)
 	s.ports["3000"] = api.Listener.Addr().(*net.TCPAddr).Port
 	s.env = append(s.env, "MIN_AGE=1ms")
-	s.run(containing(">control-token"))
-	s.configure(containing("routes:"))
-	s.run(block{pos: "start the proxy", text: "idemproxy serve -c idemproxy.yaml"})
+	s.run(block{pos: "start the proxy", text: runbookProxySetup})
 	s.run(steal)
 	s.run(containing(">failed.csv"))
-	s.runProgram(containing("import csv"))
+	s.run(withCheckScript(t, containing(runCheckScript)))
 	s.run(containing("--from-file checked.csv"))
 	s.run(steal)
 	if strings.Contains(s.output, payment) || !strings.Contains(s.output, "response_not_stored") {
@@ -105,18 +143,16 @@ func TestRunbookChargesOnceIfShopChargesBeforeCommit(t *testing.T) {
 	sendAll := block{pos: "the orders", text: `for order in inv-0 before-charge before-commit after-commit; do
 curl -s http://127.0.0.1:8080/payments -H 'X-Account: acme' -H "Idempotency-Key: $order" -d '{"reference": "'$order'"}'
 done`}
-	script := containing("import csv")
+	script := withCheckScript(t, containing(runCheckScript))
 	script.text = strings.Replace(script.text, "SEARCHES = [search]", providerSearch, 1)
 
 	s := newSession(t)
 	s.ports["3000"] = api.Listener.Addr().(*net.TCPAddr).Port
 	s.env = append(s.env, "MIN_AGE=1ms")
-	s.run(containing(">control-token"))
-	s.configure(containing("routes:"))
-	s.run(block{pos: "start the proxy", text: "idemproxy serve -c idemproxy.yaml"})
+	s.run(block{pos: "start the proxy", text: runbookProxySetup})
 	s.run(sendAll)
 	s.run(containing(">failed.csv"))
-	s.runProgram(script)
+	s.run(script)
 	if !regexp.MustCompile(`before-commit .*check it by hand`).MatchString(s.output) {
 		t.Errorf("the script doesn't report the half-done order:\n%s", s.output)
 	}
