@@ -76,7 +76,7 @@ func TestAlertsHaveRunbooks(t *testing.T) {
 			t.Errorf("%s: docs/operations/troubleshooting.md has no heading for %q", a.Alert, runbook)
 		}
 		if !strings.Contains(page, "`"+a.Alert+"`") {
-			t.Errorf("the first table of docs/operations/troubleshooting.md lacks %s", a.Alert)
+			t.Errorf("docs/operations/troubleshooting.md lacks %s", a.Alert)
 		}
 		if !strings.Contains(tests, a.Alert) {
 			t.Errorf("%s is not tested in rules_test.yaml", a.Alert)

@@ -66,7 +66,7 @@ func TestDataLoss(t *testing.T) {
 }
 
 func (p *project) testDataLoss(t *testing.T, loseData string) {
-	runbook := readProcedure(t, "operations/troubleshooting.md", "### The store lost data")
+	runbook := readProcedure(t, "operations/troubleshooting.md", "## The store lost data")
 	inCompose := strings.NewReplacer("idemproxy keys", runbook.code(t, "docker compose exec")+" keys", " -c idemproxy.yaml", "")
 	step := func(text string) *exec.Cmd {
 		return p.shell(strings.ReplaceAll(inCompose.Replace(runbook.code(t, text)), "app-idemproxy", p.proxy))
