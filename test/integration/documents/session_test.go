@@ -29,7 +29,7 @@ const (
 )
 
 // A session runs the code blocks of one document in a temporary directory. The directory contains
-// bin/idemproxy and the configs directory.
+// bin/idemproxy and the configs and examples directories.
 type session struct {
 	t            *testing.T
 	dir          string
@@ -48,7 +48,7 @@ func newSession(t *testing.T) *session {
 	s.replacements = map[string]string{"/run/secrets/": s.dir + "/secrets/", "/var/lib/idemproxy/": s.dir + "/"}
 	s.fakeSystemctl()
 	s.env = append(s.env, "IDEMPROXY_STORE_TIMEOUT=5s") // avoids timeouts on a busy machine
-	for name, to := range map[string]string{"bin": binDir, "configs": filepath.Join(root, "configs")} {
+	for name, to := range map[string]string{"bin": binDir, "configs": filepath.Join(root, "configs"), "examples": filepath.Join(root, "examples")} {
 		if err := os.Symlink(to, filepath.Join(s.dir, name)); err != nil {
 			t.Fatal(err)
 		}
