@@ -28,9 +28,6 @@ func TestMutantsApplyToSource(t *testing.T) {
 // immediately, rather than at the end of a long `make chaos ARGS=-soak`.
 func TestDocsHaveRowsForEachStore(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.CopyFS(dir+"/docs", os.DirFS("../../../docs")); err != nil {
-		t.Fatal(err)
-	}
 	if err := os.CopyFS(dir+"/test/stress/chaos", os.DirFS(".")); err != nil {
 		t.Fatal(err)
 	}

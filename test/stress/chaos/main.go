@@ -59,7 +59,7 @@ func command(ctx context.Context, args []string) error {
 	flags.Uint64Var(&o.seed, "seed", rand.Uint64N(1_000_000), "determines the order and duration of faults, but not which requests they hit; random by default")
 	flags.IntVar(&o.clients, "clients", 256, "number of concurrent clients for each store; they spend most of their time waiting")
 	flags.StringVar(&o.storeFault, "store-fault", "", "inject only the store faults whose names contain this text, such as failover")
-	write := flags.Bool("write", false, "write the results to test/stress/chaos/README.md and docs/concepts/guarantees.md")
+	write := flags.Bool("write", false, "write the results to test/stress/chaos/README.md")
 	soak := flags.Bool("soak", false, "the run before a release, which takes hours: "+soakFlags+", unless other flags override them")
 	selftest := flags.Bool("selftest", false, "verify that the checker detects mutants (builds with deliberate bugs)")
 	filter := flags.String("mutant", "", "with -selftest, try only the mutants whose names contain this text")

@@ -8,10 +8,7 @@ import (
 	"strings"
 )
 
-// summarized lists the configurations in the summary table of docs/concepts/guarantees.md.
-var summarized = []string{"postgres", "redis", "redis-sentinel", "file", "redis-failover-resend", "redis-failover"}
-
-// write updates this store's rows in the documentation's tables. Each row ends with its version,
+// write updates this store's row in the README's table. Each row ends with its version,
 // because a run leaves the rows of other stores unchanged.
 func (v *result) write() error {
 	found := []any{v.keyCount, v.faultCount}
@@ -20,21 +17,7 @@ func (v *result) write() error {
 		found = append(found, n)
 	}
 
-	type row struct {
-		page, table string
-		cells       []any
-	}
-	rows := []row{{"test/stress/chaos/README.md", "results", append(found, v.rejected)}}
-	if slices.Contains(summarized, v.name) {
-		rows = append(rows, row{"docs/concepts/guarantees.md", "double executions", []any{v.description, v.keyCount, v.found[executedTwice]}})
-	}
-
-	for _, t := range rows {
-		if err := setRow(t.page, t.table, v.name, append(t.cells, v.version)); err != nil {
-			return err
-		}
-	}
-	return nil
+	return setRow("test/stress/chaos/README.md", "results", v.name, append(found, v.rejected, v.version))
 }
 
 // setRow replaces a store's row in a Markdown table, or adds it as the first row. The table is

@@ -8,8 +8,8 @@ import (
 
 // A storage is a store configuration under test.
 type storage struct {
-	name, description string
-	noRestarts        bool // if true, the run never kills or drains an instance
+	name       string
+	noRestarts bool // if true, the run never kills or drains an instance
 	// if true, even the first instance connects directly to the upstream
 	noGateway bool
 	// store settings; SERVER stands for the last server's address and DIR for the instance's
@@ -80,63 +80,83 @@ func storages() []storage {
 	losesClaims := append([]anomaly{executedTwice, changed, rejectedWithoutCause}, losesRecords...)
 	evicting := redis(durable+"maxmemory-policy allkeys-lru\n", "8mb")
 	return []storage{
-		{name: "postgres", description: "PostgreSQL", section: onPostgres, setups: one(postgres())},
+		{name: "postgres", section: onPostgres, setups: one(postgres())},
+		// PostgreSQL with synchronous_commit=off
 		{
-			name: "postgres-async", description: "PostgreSQL with `synchronous_commit=off`", section: onPostgres,
+			name: "postgres-async", section: onPostgres,
 			// safe because idemproxy overrides synchronous_commit
 			setups: one(postgres("synchronous_commit=off", "wal_writer_delay=10s")),
 		},
+		// PostgreSQL behind PgBouncer in transaction mode
 		{
-			name: "pgbouncer", description: "PostgreSQL behind PgBouncer in transaction mode", section: onPostgres,
+			name: "pgbouncer", section: onPostgres,
 			setups: []setup{postgres(), pgBouncer}, healthy: poolerHealthy,
 		},
-		{name: "postgres-reconcile", description: "PostgreSQL, with reconciling routes only", only: reconcile, section: onPostgres, setups: one(postgres())},
-		{name: "redis-reconcile", description: "Redis with `appendfsync always`, with reconciling routes only", only: reconcile, section: onRedis, setups: one(redis(durable, "0"))},
-		{name: "redis-hold", description: "Redis with `appendfsync always`, with holding routes only", only: hold, section: onRedis, setups: one(redis(durable, "0"))},
-		{name: "postgres-resend", description: "PostgreSQL, with resending routes only", only: resend, section: onPostgres, setups: one(postgres())},
-		{name: "redis-resend", description: "Redis with `appendfsync always`, with resending routes only", only: resend, section: onRedis, setups: one(redis(durable, "0"))},
+		// PostgreSQL, with reconciling routes only
+		{name: "postgres-reconcile", only: reconcile, section: onPostgres, setups: one(postgres())},
+		// Redis with appendfsync always, with reconciling routes only
+		{name: "redis-reconcile", only: reconcile, section: onRedis, setups: one(redis(durable, "0"))},
+		// Redis with appendfsync always, with holding routes only
+		{name: "redis-hold", only: hold, section: onRedis, setups: one(redis(durable, "0"))},
+		// PostgreSQL, with resending routes only
+		{name: "postgres-resend", only: resend, section: onPostgres, setups: one(postgres())},
+		// Redis with appendfsync always, with resending routes only
+		{name: "redis-resend", only: resend, section: onRedis, setups: one(redis(durable, "0"))},
+		// redis-failover with resending routes only
 		{
-			name: "redis-failover-resend", description: "`redis-failover` with resending routes only", only: resend,
+			name: "redis-failover-resend", only: resend,
 			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, forgets: true, allows: losesRecords,
 		},
+		// redis-evicts with resending routes only
 		{
-			name: "redis-evicts-resend", description: "`redis-evicts` with resending routes only", only: resend,
+			name: "redis-evicts-resend", only: resend,
 			section: onEvicting, setups: one(evicting), forgets: true, allows: losesRecords,
 		},
+		// redis-forgets with resending routes only
 		{
-			name: "redis-forgets-resend", description: "`redis-forgets` with resending routes only", only: resend,
+			name: "redis-forgets-resend", only: resend,
 			section: onRedis, setups: one(redis(volatile, "0")), forgets: true, allows: losesRecords,
 		},
+		// Redis with failover, wait_replicas: 1
 		{
-			name: "redis-sentinel", description: "Redis with failover, `wait_replicas: 1`",
+			name:    "redis-sentinel",
 			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicationHealthy, allows: losesRecords,
 		},
+		// a Redis Cluster of three masters
 		{
-			name: "redis-cluster", description: "a Redis Cluster of three masters", section: onRedis,
+			name: "redis-cluster", section: onRedis,
 			setups: []setup{clusterNode("0 5460"), clusterNode("5461 10922"), clusterNode("10923 16383")}, healthy: clusterHealthy,
 		},
-		{name: "redis", description: "Redis with `appendfsync always`", section: onRedis, setups: one(redis(durable, "0"))},
-		{name: "file", description: "the file store", section: onFile},
-		{name: "file-spared", description: "the file store, without restarts", noRestarts: true, section: onFile},
-		{name: "memory", description: "the memory store, without restarts", noRestarts: true, noGateway: true, section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
+		// Redis with appendfsync always
+		{name: "redis", section: onRedis, setups: one(redis(durable, "0"))},
+		{name: "file", section: onFile},
+		// the file store, without restarts
+		{name: "file-spared", noRestarts: true, section: onFile},
+		// the memory store, without restarts
+		{name: "memory", noRestarts: true, noGateway: true, section: `type: memory, memory: {max_entries: 100000000, max_bytes: 16GiB}`},
+		// on_unknown_outcome: release
 		{
-			name: "redis-release", description: "`on_unknown_outcome: release`", section: onRedis, setups: one(redis(durable, "0")),
+			name: "redis-release", section: onRedis, setups: one(redis(durable, "0")),
 			only: release, allows: []anomaly{executedTwice, changed, contradictory},
 		},
+		// Redis with failover, no wait_replicas
 		{
-			name: "redis-failover", description: "Redis with failover, no `wait_replicas`",
+			name:    "redis-failover",
 			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, forgets: true, reportsLosses: true, allows: losesClaims,
 		},
+		// Redis with allkeys-lru that runs out of memory
 		{
-			name: "redis-evicts", description: "Redis with `allkeys-lru` that runs out of memory", section: onEvicting,
+			name: "redis-evicts", section: onEvicting,
 			setups: one(evicting), forgets: true, allows: losesClaims,
 		},
+		// Redis without persistence that crashes
 		{
-			name: "redis-forgets", description: "Redis without persistence that crashes", section: onRedis,
+			name: "redis-forgets", section: onRedis,
 			setups: one(redis(volatile, "0")), forgets: true, allows: losesClaims,
 		},
+		// Redis whose keys are deleted, with reconciling routes only
 		{
-			name: "redis-flushed-reconcile", description: "Redis whose keys are deleted, with reconciling routes only", only: reconcile,
+			name: "redis-flushed-reconcile", only: reconcile,
 			section: onRedis, setups: one(redis(volatile, "0")), forgets: true, flushes: true, allows: losesClaims,
 		},
 	}
