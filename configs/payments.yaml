@@ -1,6 +1,8 @@
 # yaml-language-server: $schema=../internal/config/schema.json
 # A payments API behind two idemproxy instances that share one PostgreSQL database. If the database
-# can fail over, give it a synchronous standby.
+# can fail over, give it a synchronous standby. The API's own database server is fine, but requests with
+# a new key then get a retryable 503 while it restarts. Give the proxy its own user, with the CREATE
+# privilege on the database: it creates its table, and deletes expired rows.
 #
 #   POSTGRES_URL            the database
 #   POSTGRES_PASSWORD_FILE  file with the password, such as a mounted secret
@@ -28,10 +30,11 @@ defaults:
   identity:
     headers: [X-Account-Id]  # set by the API gateway, which authenticates clients
   # Replay to the same account even if it has refreshed its token. Any user of the account who knows the key
-  # and the request then gets the response. Remove this line if clients can set X-Account-Id themselves.
+  # and the request then gets the response, unless you add the user's ID to identity.headers.
+  # Remove this line if clients can set X-Account-Id themselves.
   replay_scope_headers: []
   # A proxy written in Go, such as Caddy or Thruster, may resend a POST that has the key header.
-  # The API still gets Idempotency-Operation.
+  # The API still gets Idempotency-Operation, which it can pass to a payment provider as that call's key.
   forward_key: false
   expose_expiry: true        # tell clients how long a retry gets the same response
   docs_url: https://docs.example.com/payments/idempotency
@@ -42,6 +45,8 @@ routes:
     methods: [POST]
     path: /v1/payments
     missing_header: reject
+    fingerprint: {body: json}      # an iOS retry may reorder the JSON members
+    reference: {json: /reference}  # lets an operator find the payment in your service
     on_unknown_outcome: hold
 
   - name: refunds

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../../internal/config/schema.json
 # Behaves like the idempotent() middleware of actor-ts, whose options the comments name.
-# docs/guides/replacing-middleware.md explains how to switch. There are three differences:
+# configs/like/README.md explains how to switch. There are three differences:
 #
 # - In actor-ts, a handler that throws releases the key. The proxy sees only a 500, and records it. If
 #   your service never acts before it throws, you can set release_statuses: [500].

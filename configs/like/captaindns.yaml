@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../../internal/config/schema.json
-# Behaves like the public API of CaptainDNS. docs/guides/replacing-middleware.md explains how to
+# Behaves like the public API of CaptainDNS. configs/like/README.md explains how to
 # switch. There are two differences:
 #
 # - CaptainDNS charges a credit for a replay. Here, a replay reaches your service only through replay_auth.url.

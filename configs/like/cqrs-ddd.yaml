@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../../internal/config/schema.json
 # Behaves like @cqrs-ddd/pipeline-idempotency with partitioned keys, whose options the comments name.
-# docs/guides/replacing-middleware.md explains how to switch. There are three differences:
+# configs/like/README.md explains how to switch. There are three differences:
 #
 # - releaseOnError also releases the key after a timeout. The proxy holds the key if no response arrives.
 # - After a crash, the library's lock remains until its TTL ends. The proxy reports an unknown outcome

@@ -107,45 +107,43 @@ func startCaddy(t *testing.T, backend string, options ...string) string {
 // breaks before the response.
 func TestPaymentsRecipesStopCaddyFromResending(t *testing.T) {
 	t.Parallel()
-	for path, target := range map[string]string{"docs/guides/payments.md": "/payments", "configs/payments.yaml": "/v1/payments"} {
-		// crash sends a payment whose worker dies after executing it.
-		crash := func(t *testing.T, rules string) (*harness.Upstream, *harness.Proxy, harness.Request, *harness.Response) {
-			up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
-				if r.Seq == 2 {
-					harness.DropConnection()(w, r)
-					return
-				}
-				harness.Created(w, r)
-			})
-			p := startRules(t, rules, startCaddy(t, up.Addr))
-			r := harness.Request{Target: target, Key: harness.NewKey(), Header: []string{"X-Account: acme", "X-Account-Id: acme"}}
-			p.Send(t, r).WantFresh(t, 201) // opens Caddy's keep-alive connection
-			r.Key = harness.NewKey()
-			return up, p, r, p.Send(t, r)
-		}
-		t.Run(filepath.Base(path)+" without forward_key", func(t *testing.T) {
-			t.Parallel()
-			up, _, _, res := crash(t, without(rulesOf(t, path), "forward_key"))
-			res.WantFresh(t, 201)
-			up.WantExecutions(t, 1+2)
+	// crash sends a payment whose worker dies after executing it.
+	crash := func(t *testing.T, rules string) (*harness.Upstream, *harness.Proxy, harness.Request, *harness.Response) {
+		up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+			if r.Seq == 2 {
+				harness.DropConnection()(w, r)
+				return
+			}
+			harness.Created(w, r)
 		})
-		t.Run(filepath.Base(path), func(t *testing.T) {
-			t.Parallel()
-			up, p, r, res := crash(t, rulesOf(t, path))
-			res.WantFresh(t, 502)
-			p.SendUntilFinal(t, r).WantRejected(t, 409, "outcome_unknown")
-			up.WantExecutions(t, 1+1)
-		})
+		p := startRules(t, rules, startCaddy(t, up.Addr))
+		r := harness.Request{Target: "/v1/payments", Key: harness.NewKey(), Header: []string{"X-Account-Id: acme"}}
+		p.Send(t, r).WantFresh(t, 201) // opens Caddy's keep-alive connection
+		r.Key = harness.NewKey()
+		return up, p, r, p.Send(t, r)
 	}
+	t.Run("without forward_key", func(t *testing.T) {
+		t.Parallel()
+		up, _, _, res := crash(t, without(rulesOf(t, "configs/payments.yaml"), "forward_key"))
+		res.WantFresh(t, 201)
+		up.WantExecutions(t, 1+2)
+	})
+	t.Run("as shipped", func(t *testing.T) {
+		t.Parallel()
+		up, p, r, res := crash(t, rulesOf(t, "configs/payments.yaml"))
+		res.WantFresh(t, 502)
+		p.SendUntilFinal(t, r).WantRejected(t, 409, "outcome_unknown")
+		up.WantExecutions(t, 1+1)
+	})
 }
 
 func TestPaymentsRecipeAcceptsReorderedJSON(t *testing.T) {
 	t.Parallel()
-	rules := rulesOf(t, "docs/guides/payments.md")
+	rules := rulesOf(t, "configs/payments.yaml")
 	payAndRetry := func(rules string) (first, retry *harness.Response) {
 		up := harness.NewUpstream(t, harness.Created)
 		p := startRules(t, rules, up.Addr)
-		r := harness.Request{Target: "/payments", Key: harness.NewKey(), Header: []string{"X-Account: acme", jsonContent}, Body: `{"amount":1999,"currency":"usd"}`}
+		r := harness.Request{Target: "/v1/payments", Key: harness.NewKey(), Header: []string{"X-Account-Id: acme", jsonContent}, Body: `{"amount":1999,"currency":"usd"}`}
 		first = p.Send(t, r).WantFresh(t, 201)
 		r.Body = `{"currency":"usd","amount":1999}`
 		retry = p.Send(t, r)

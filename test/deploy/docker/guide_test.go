@@ -31,7 +31,7 @@ type page string
 const (
 	guide        page = "guides/compose.md"
 	reference    page = "reference/deployment.md"
-	changingKeys page = "operations/changing-keys.md"
+	changingKeys page = "operations/upgrades.md"
 	runbook      page = "operations/unknown-outcomes.md"
 )
 

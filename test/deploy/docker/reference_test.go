@@ -18,7 +18,7 @@ import (
 // This file runs the Compose recipes of docs/reference/deployment.md and
 // docs/operations/changing-keys.md.
 
-// heldKey is the held key of the example in changing-keys.md.
+// heldKey is the held key of the example in upgrades.md.
 const heldKey = "order-17"
 
 // holdKey gives heldKey an unknown outcome, by restarting the application after it has charged the
@@ -112,7 +112,7 @@ func TestAddingAnIdentity(t *testing.T) {
 			p.pause(t, proxy)
 		}
 		// The clients retry immediately, so they need no more time.
-		run(t, p.shell(readProcedure(t, string(changingKeys), "## In Docker Compose").code(t, "docker compose stop")))
+		run(t, p.shell(readProcedure(t, string(changingKeys), "### In Docker Compose").code(t, "docker compose stop")))
 		p.edit(t, p.rules(), `(?s)routes:.*`, changingKeys.block(t, "version: 2")+changingKeys.block(t, heldKey))
 		p.up(t)
 	})

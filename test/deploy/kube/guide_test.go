@@ -22,7 +22,7 @@ import (
 // that continue it.
 func guideBlock(t *testing.T, text string) string {
 	t.Helper()
-	for _, page := range []string{"guides/kubernetes.md", "reference/deployment.md", "operations/changing-keys.md"} {
+	for _, page := range []string{"guides/kubernetes.md", "reference/deployment.md", "operations/upgrades.md"} {
 		for _, block := range regexp.MustCompile("(?s)```.*?\n(.*?)```").FindAllStringSubmatch(read(t, "../../../docs/"+page), -1) {
 			if strings.Contains(block[1], text) {
 				return block[1]

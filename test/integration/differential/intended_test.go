@@ -16,7 +16,7 @@ type outcome struct {
 }
 
 // A difference is a scenario in which the proxy intentionally changes the observable behavior. Each
-// one must be listed in docs/concepts/guarantees.md.
+// one must be listed in this directory's README.md.
 type difference struct {
 	name            string
 	direct, proxied outcome

@@ -3,18 +3,17 @@
 package documents
 
 import (
-	"path"
 	"strings"
 	"testing"
 )
 
-// TestIndexLinksEveryPage verifies that a reader can reach every page under docs from the index.
+// TestIndexLinksEveryPage verifies that a reader can reach every page under docs from the README.
 func TestIndexLinksEveryPage(t *testing.T) {
-	const index = "docs/README.md"
-	linked := map[string]bool{index: true}
+	const index = "README.md"
+	linked := map[string]bool{}
 	for _, m := range linkRE.FindAllStringSubmatch(prose(t, index), -1) {
 		file, _, _ := strings.Cut(m[1], "#")
-		linked[path.Join("docs", file)] = true
+		linked[file] = true
 	}
 	for _, name := range documents(t) {
 		if strings.HasPrefix(name, "docs/") && !linked[name] {

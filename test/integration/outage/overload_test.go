@@ -26,7 +26,7 @@ func fromGuide(t *testing.T, start string) string {
 // atLeastOnce returns the documented setting for that policy.
 func atLeastOnce(t *testing.T) string {
 	t.Helper()
-	return excerpt(t, "docs/concepts/policies.md", "on_unknown_outcome: at-least-once", "\n```")
+	return excerpt(t, "docs/concepts/guarantees.md", "on_unknown_outcome: at-least-once", "\n```")
 }
 
 // releaseSetups returns the setups for an error that did nothing, and that carries the guide's
