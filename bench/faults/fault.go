@@ -57,16 +57,16 @@ type fault struct {
 }
 
 var faults = []fault{
-	{title: "Client's connection breaks", losesResponses: true, inReadme: true},
+	{title: "Client's connection breaks", losesResponses: true},
 	{title: "Client times out", mishap: slow, inReadme: true},
 	{title: "Service acts, then answers 500", mishap: serverError, inReadme: true},
 	{title: "Service restarts", inject: inEachCell(restartService(syscall.SIGTERM, 0))},
 	{title: "Service starts slowly", inject: inEachCell(restartService(syscall.SIGTERM, slowStart))},
 	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM, 0)), behindNginx: true},
-	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0)), inReadme: true},
+	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0))},
 	{title: "Workers reload", inject: inEachCell(reloadService), brief: true, excusesNothing: true},
 	{title: "Traffic spike", spikes: true, excusesNothing: true, inReadme: true},
-	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers), inReadme: true},
+	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers)},
 	{title: "Database restarts", inject: restartDatabase, ownDatabase: true},
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "Proxy's store restarts", inject: inEachCell(restartStore), failsClosed: true},

@@ -45,7 +45,7 @@ func report(tables []*table, o options) error {
 	return errors.Join(
 		replace(details, text),
 		replace(guarantees, tables[0].counts(func(f fault) bool { return !f.socket }, direct, holding, releasing, resending)),
-		replace(readme, tables[0].counts(func(f fault) bool { return f.inReadme }, direct, holding, releasing)),
+		replace(readme, tables[0].counts(func(f fault) bool { return f.inReadme }, direct, holding)),
 	)
 }
 
