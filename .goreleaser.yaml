@@ -32,6 +32,7 @@ archives:
       - configs/*.yaml
       - configs/*.html
       - configs/like
+      - examples
       - deploy/docker
       - deploy/entrypoint
       - deploy/grafana
