@@ -76,7 +76,7 @@ chaos: ## inject faults and check the guarantees; ARGS=-h lists the flags
 fuzz: ## run each fuzz target for a minute, or for a time such as ARGS=10m
 	scripts/fuzz.sh $(or $(ARGS),1m)
 
-clients: ## test third-party clients, and update docs/guides/clients.md
+clients: ## test third-party clients, and update examples/clients/README.md
 	@UPDATE_GOLDEN=1 scripts/test.sh clients -all $(ARGS)
 
 CADDY := 2.11.9

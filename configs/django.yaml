@@ -1,6 +1,12 @@
 # yaml-language-server: $schema=../internal/config/schema.json
 # Protects the forms of a Django application against double submits. Replace the paths
-# with those of your forms. docs/guides/forms.md explains the settings and their limits.
+# with those of your forms. See docs/guides/forms.md.
+#
+# With CSRF_USE_SESSIONS, use the cookie sessionid instead of csrftoken. Remove 403 from
+# release_statuses if your view can respond with it after saving. A form that logs the visitor in
+# replaces csrftoken, so it is protected against double clicks only.
+#
+# Tested in Chromium with Django 3.2.
 #
 #   UPSTREAM_URL  the application
 

@@ -1,6 +1,18 @@
 # yaml-language-server: $schema=../internal/config/schema.json
 # Protects the forms of a Laravel application against double submits. Replace the paths
-# with those of your forms. docs/guides/forms.md explains the settings and their limits.
+# with those of your forms. See docs/guides/forms.md.
+#
+# Inertia sends only X-XSRF-TOKEN. Keep that header last, because its value changes with every
+# response. It stops a double click, but a submission after the browser has received any other
+# response from Laravel is executed again.
+#
+# Don't guard Livewire's endpoint, which receives all actions.
+#
+# After a validation error, a visitor who resubmits without changes gets the recorded redirect and
+# an empty form. To avoid this, add `release_redirects: [/orders/create]` with the path of your
+# form, but only if a successful submission redirects somewhere else.
+#
+# Tested in Chromium with Laravel 8.
 #
 #   UPSTREAM_URL  the application
 

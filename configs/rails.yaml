@@ -1,6 +1,12 @@
 # yaml-language-server: $schema=../internal/config/schema.json
 # Protects the forms of a Rails application against double submits. Replace the paths
-# with those of your forms. docs/guides/forms.md explains the settings and their limits.
+# with those of your forms. See docs/guides/forms.md.
+#
+# Use the first route with Rails' default cookie session store. It stops double clicks, but a
+# reloaded form has a new token and counts as a new submission. Use the second route if every
+# visitor has a stable cookie, such as session_id from the authentication generator of Rails 8.
+#
+# Tested in Chromium with Rails 6.1.
 #
 #   UPSTREAM_URL  the application
 

@@ -1,6 +1,18 @@
 # yaml-language-server: $schema=../internal/config/schema.json
 # Protects the forms of a WordPress site against double submits. Replace the paths
-# with those of your forms. docs/guides/forms.md explains the settings and their limits.
+# with those of your forms. See docs/guides/forms.md.
+#
+# Set action to the value of your form's hidden action field. Plugins that submit in the background
+# use the path /wp-admin/admin-ajax.php instead.
+#
+# All guests get the same nonce, so never use _wpnonce as an identity. To protect guests, add a
+# cookie that your plugin sets before the form is submitted, such as WooCommerce's
+# wp_woocommerce_session_*.
+#
+# For WooCommerce's classic checkout, use `path: /` with `query: {wc-ajax: checkout}`. If your
+# payment plugin creates a new card token for each click, see docs/guides/forms.md#card-forms.
+#
+# Tested in Chromium with WordPress 6.1.
 #
 #   UPSTREAM_URL  the application
 

@@ -215,17 +215,13 @@ func (env environment) run(t *testing.T, f form, s scenario, config string) outc
 	return outcome{env.app.rows(t, text), regexp.MustCompile(f.done).MatchString(last)}
 }
 
-// TestGuideShowsRecipes checks that docs/guides/forms.md contains the routes that TestRecipes
-// tests.
-func TestGuideShowsRecipes(t *testing.T) {
+// TestGuideLinksRecipes checks that docs/guides/forms.md links to the files that TestRecipes tests.
+func TestGuideLinksRecipes(t *testing.T) {
 	guide, err := os.ReadFile("../../../docs/guides/forms.md")
 	must(t, err)
 	for _, framework := range frameworks {
-		config, err := os.ReadFile("../../../configs/" + framework.name + ".yaml")
-		must(t, err)
-		_, routes, _ := strings.Cut(string(config), "\nroutes:\n")
-		if !strings.Contains(string(guide), "routes:\n"+routes+"```") {
-			t.Errorf("docs/guides/forms.md does not show the routes of configs/%s.yaml", framework.name)
+		if !strings.Contains(string(guide), "(../../configs/"+framework.name+".yaml)") {
+			t.Errorf("docs/guides/forms.md does not link to configs/%s.yaml", framework.name)
 		}
 	}
 }

@@ -109,12 +109,12 @@ func (c *clientFixture) send(t *testing.T, requests ...string) <-chan []string {
 	return got
 }
 
-// TestClients runs the third-party clients and regenerates the table in docs/guides/clients.md.
+// TestClients runs the third-party clients and regenerates the table in examples/clients/README.md.
 func TestClients(t *testing.T) {
 	if !*all {
 		t.Skip("requires -all")
 	}
-	page, err := os.ReadFile("../../../docs/guides/clients.md")
+	page, err := os.ReadFile("../../../examples/clients/README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +133,7 @@ func TestClients(t *testing.T) {
 		})
 	}
 	if !t.Failed() {
-		update(t, "../../../docs/guides/clients.md", head+table)
+		update(t, "../../../examples/clients/README.md", head+table)
 	}
 }
 
