@@ -27,7 +27,7 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// These tests follow docs/guides/errors-in-200.md.
+// These tests follow docs/guides/protocols.md.
 
 // ordersScript serves one operation with both Apollo Server and jayson. The operation commits an
 // order, and then reads it back under a shared advisory lock. A test that holds that lock can
@@ -67,15 +67,22 @@ http.createServer(async (req, res) => {
 }).listen(Number(process.env.PORT), "127.0.0.1");
 `
 
-// recipe returns the route under a heading of the guide, and checks that it has a health_path.
-func recipe(t *testing.T, heading string) string {
+// recipe returns a route for the protocol, with the condition from the guide's table.
+func recipe(t *testing.T, protocol string) string {
 	t.Helper()
-	pattern := regexp.MustCompile("(?s)### " + heading + "\n.*?  health_path: /health\nroutes:\n(.*?)```")
-	m := pattern.FindStringSubmatch(readFile(t, "docs/guides/errors-in-200.md"))
-	if m == nil {
-		t.Fatalf("the guide has no recipe for %s", heading)
+	const guide = "docs/guides/protocols.md"
+	conditions := find(t, guide, "\n\\| "+protocol+" \\| `\\[(.*?)\\]`")
+	route := withoutErrorIf(find(t, guide, "(?s)\nroutes:\n(.*?)```"))
+	switch protocol {
+	case "GraphQL":
+		route = strings.NewReplacer("rpc", "graphql", "/params/", "/variables/").Replace(route)
+	case "gRPC":
+		route = find(t, guide, "(?s)## gRPC\n.*?\nroutes:\n(.*?)```")
+		for _, code := range regexp.MustCompile(`\d+`).FindAllString(find(t, guide, "Add the same condition for (.*)"), -1) {
+			conditions += ", {header: grpc-status, equals: " + code + "}"
+		}
 	}
-	return m[1]
+	return route + "    error_if: [" + conditions + "]\n"
 }
 
 // withoutErrorIf removes error_if, which is the last setting of each recipe.

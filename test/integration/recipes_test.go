@@ -160,14 +160,14 @@ func TestPaymentsRecipeAcceptsReorderedJSON(t *testing.T) {
 
 func TestRecipesAcceptCorrectedRequests(t *testing.T) {
 	t.Parallel()
-	mcp := rulesOf(t, "docs/guides/mcp.md")
+	mcp := rulesOf(t, "configs/mcp.yaml")
 	defaults, listed := without(mcp, "release_statuses"), find(t, "docs/reference/rules.md", "the defaults: `(release_statuses: .*?)`")
 	for name, test := range map[string]struct {
 		rules              string
 		released, recorded []int
 	}{
 		"defaults":  {defaults, []int{401, 421, 425, 429}, []int{400, 403, 419, 422}},
-		"MCP guide": {mcp, []int{401, 421, 425, 429, 400, 402, 422}, []int{500}},
+		"MCP":       {mcp, []int{401, 421, 425, 429, 400, 402, 422}, []int{500}},
 		"reference": {defaults + "    " + listed + "\n", []int{401, 421, 425, 429, 400, 403, 419, 422}, []int{500}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -113,17 +113,18 @@ func TestNTLMConnectionIsNotShared(t *testing.T) {
 func TestSOAPRecipesWithNTLM(t *testing.T) {
 	t.Parallel()
 	curl := testenv.RequireProgram(t, "curl")
-	for heading, want := range map[string]struct {
+	for file, want := range map[string]struct {
+		start      string // the text after which the routes begin
 		output     string // a pattern for the bodies and the replay header
 		executions int32
 	}{
-		"SOAP with Basic authentication": {`^(.*"invalid_identity".*\s*){2}$`, 0},
-		"SOAP with a Windows login":      {`^(alice sent \d+ bytes){2}true$`, 1},
+		"docs/guides/legacy.md":     {"## SOAP", `^(.*"invalid_identity".*\s*){2}$`, 0},
+		"configs/soap-windows.yaml": {"", `^(alice sent \d+ bytes){2}true$`, 1},
 	} {
 		service := &ntlmServer{}
 		server := httptest.NewServer(service)
 		t.Cleanup(server.Close)
-		routes := find(t, "docs/guides/xml.md", "(?s)### "+heading+"\n.*?\nroutes:\n(.*?)```")
+		routes := find(t, file, "(?s)"+want.start+".*?\nroutes:\n(.*?)(?:```|$)")
 		p := harness.Start(t, harness.Config{Store: harness.MemoryStore(), UpstreamURL: server.URL, Routes: without(routes, "replay_auth")})
 
 		output := ""
@@ -137,7 +138,7 @@ func TestSOAPRecipesWithNTLM(t *testing.T) {
 			output += string(out)
 		}
 		if executions := service.executed.Load(); !regexp.MustCompile(want.output).MatchString(output) || executions != want.executions {
-			t.Errorf("%s: got %q and %d executions, want %s and %d", heading, output, executions, want.output, want.executions)
+			t.Errorf("%s: got %q and %d executions, want %s and %d", file, output, executions, want.output, want.executions)
 		}
 	}
 }

@@ -56,25 +56,28 @@ func TestSituations(t *testing.T) {
 	}
 }
 
-// TestPageDataIsDocumented checks that the guide and the example cover the whole data model.
+// TestPageDataIsDocumented checks that the example's comment and its template cover the whole data
+// model.
 func TestPageDataIsDocumented(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/guides/error-pages.md")
+	const file = "../../../configs/error-page.de.html"
+	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	example, err := loadPage("../../../configs/error-page.de.html")
+	comment, _, _ := strings.Cut(string(text), "*/")
+	example, err := loadPage(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for field := range reflect.TypeFor[pageData]().Fields() {
-		if !strings.Contains(string(guide), "`."+field.Name+"`") {
-			t.Errorf("the guide lacks the field %s", field.Name)
+		if !strings.Contains(comment, "\n  ."+field.Name+" ") {
+			t.Errorf("the comment lacks the field %s", field.Name)
 		}
 	}
 	situations := map[string]string{} // by page
 	for _, data := range samplePages() {
-		if !strings.Contains(string(guide), "| `"+data.Situation+"` |") {
-			t.Fatalf("the guide lacks the situation %s", data.Situation)
+		if !strings.Contains(comment, "\n  "+data.Situation+" ") {
+			t.Fatalf("the comment lacks the situation %s", data.Situation)
 		}
 		page, _ := execute(example, pageData{Situation: data.Situation})
 		if other, ok := situations[string(page)]; ok && other != data.Situation {

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -41,19 +40,15 @@ const (
 )
 
 // newModel starts a server for the fake LLM API. The server also hosts a page that uses the
-// streaming guide's script to call the API.
+// sample script to call the API.
 func newModel(t *testing.T) *model {
 	t.Helper()
 	if _, err := os.Stat(eventSource); err != nil {
 		testenv.Unavailable(t, "%v; run make test SUITE=page", err)
 	}
-	guide, err := os.ReadFile("../../../docs/guides/llm-streaming.md")
+	program, err := os.ReadFile("../../../examples/clients/stream.js")
 	if err != nil {
 		t.Fatal(err)
-	}
-	program := regexp.MustCompile("(?s)```javascript elsewhere: make test SUITE=page\n(.*?)```").FindSubmatch(guide)
-	if program == nil {
-		t.Fatal("docs/guides/llm-streaming.md has no browser example")
 	}
 	m, mux := &model{ends: make(chan ending)}, http.NewServeMux()
 	mux.HandleFunc("POST /v1/chat/completions", m.write)
@@ -65,7 +60,7 @@ func newModel(t *testing.T) *model {
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `<!doctype html><link rel=icon href=data:,><p id=response></p>
 <script type=importmap>{"imports": {"@microsoft/fetch-event-source": "/lib/index.js"}}</script>
-<script type=module>%s; document.title = "complete"</script>`, program[1])
+<script type=module>%s; document.title = "complete"</script>`, program)
 	})
 	m.Server = httptest.NewServer(mux)
 	t.Cleanup(func() { close(m.ends); m.Close() })

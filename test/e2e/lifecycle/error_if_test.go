@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"io"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 
@@ -127,7 +128,13 @@ func TestErrorIfThatMatchesSuccessesIsNamed(t *testing.T) {
 func TestPlainTextRecipe(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startRecipe(t, recipe(t, "docs/guides/errors-in-200.md", "Plain text")+"    on_unknown_outcome: at-least-once\n", up)
+	guide, err := os.ReadFile(root + "docs/guides/protocols.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, row, _ := strings.Cut(string(guide), "| Plain text | `")
+	condition, _, _ := strings.Cut(row, "`")
+	p := startRecipe(t, "\nroutes: [{name: orders, path: /order.php, on_unknown_outcome: at-least-once, error_if: "+condition+"}]", up)
 	for response, executions := range map[string]int{"OK 17": 1, "ERROR 5": 2, "<b>Fatal error</b>": 2, "": 2} {
 		req := harness.Request{Target: "/order.php", Key: harness.NewKey(), Body: harness.Unique("order_no=")}
 		up.SetHandler(harness.Text(200, response))
