@@ -29,11 +29,11 @@ routes:
     path: /xmlrpc.php
     missing_header: pass-through # other methods, and posts without a title, are forwarded unguarded
     max_request_body: 10MiB      # for the uploads among them
-    reference: &title {xml: "/methodCall/params/param[4]/value/struct/member[name='post_title']/value"}
+    reference: {xml: "/methodCall/params/param[4]/value/struct/member[name='post_title']/value"}
     key_from:
       - all:
           - {xml: //methodName, equals: wp.newPost} # at any depth, because WordPress obeys the last one
           - {xml: "/methodCall/params/param[2]"} # the user, so that each has its own keys
-          - *title
+          - {xml: "/methodCall/params/param[4]/value/struct/member[name='post_title']/value"}
     error_if: [{body_not_matches: "<params>"}]
     release_if: [{xml: "/methodResponse/fault//member[name='faultCode']/value", equals: 403}] # a wrong password
