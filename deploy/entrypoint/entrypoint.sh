@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs idemproxy and a service in one container. See docs/guides/platforms.md.
+# Runs idemproxy and a service in one container. See README.md.
 #
 #   entrypoint.sh COMMAND [ARG...]
 #

@@ -36,10 +36,10 @@ func frontProxies(t *testing.T) []otherProxy {
 	}
 }
 
-// documentedTraefik returns Traefik with the configuration of the reverse proxy guide.
+// documentedTraefik returns Traefik with the example configuration.
 func documentedTraefik(t *testing.T) otherProxy {
 	t.Helper()
-	config := strings.Replace(guideSnippet(t, "(?s)```yaml[^\n]*\n(http:\n  routers:.*?)```"), "9090", "ADMIN", 1)
+	config := strings.NewReplacer("127.0.0.1:8080", "TO", "9090", "ADMIN").Replace(readFile(t, "examples/gateways/traefik.yaml"))
 	return otherProxy{name: "Traefik", program: "traefik", args: "--entrypoints.web.address=FROM --providers.file.filename=DIR/config.yaml", config: config, suffix: ".yaml"}
 }
 

@@ -84,7 +84,7 @@ func eachService(t *testing.T, test func(t *testing.T, p *types.Project, s types
 }
 
 // Every compose file must belong to a tested project and be mentioned in
-// docs/reference/deployment.md.
+// deploy/docker/README.md.
 func TestEveryFileIsTestedAndDocumented(t *testing.T) {
 	found, err := filepath.Glob(dockerDir + "compose*.yaml")
 	if err != nil || len(found) == 0 {
@@ -96,10 +96,10 @@ func TestEveryFileIsTestedAndDocumented(t *testing.T) {
 			known[f] = true
 		}
 	}
-	document := read(t, "../../../docs/reference/deployment.md")
+	document := read(t, dockerDir+"README.md")
 	for _, f := range found {
 		if name := filepath.Base(f); !known[name] || !strings.Contains(document, name) {
-			t.Errorf("%s is in no tested project, or not in docs/reference/deployment.md", name)
+			t.Errorf("%s is in no tested project, or not in deploy/docker/README.md", name)
 		}
 	}
 }

@@ -25,12 +25,13 @@ import (
 // This file follows docs/guides/compose.md in projects of several shapes. Their applications exit
 // immediately on SIGTERM.
 
-// A page is the path of a document under docs.
+// A page is the path of a document, relative to docs.
 type page string
 
 const (
+	oneContainer page = "../deploy/entrypoint/README.md"
 	guide        page = "guides/compose.md"
-	reference    page = "reference/deployment.md"
+	reference    page = "../deploy/docker/README.md"
 	changingKeys page = "operations/upgrades.md"
 	runbook      page = "operations/unknown-outcomes.md"
 )
@@ -210,7 +211,7 @@ func TestGuardedCopyHasOnlyItsOwnAlias(t *testing.T) {
 	admin.paste(t)
 	publishProxy(t, &admin)
 
-	tag := strings.Trim(find(t, read(t, root+"/docs/"+string(guide)), "`networks: !override`"), "`")
+	tag := strings.Trim(find(t, read(t, root+"/docs/"+string(reference)), "`networks: !override`"), "`")
 	p.edit(t, "compose.yaml", `(?m)^(    extends: app\n    )networks:`, "${1}"+tag)
 	p.up(t)
 	admin.awaitApplication(t)
@@ -218,8 +219,8 @@ func TestGuardedCopyHasOnlyItsOwnAlias(t *testing.T) {
 }
 
 func pointNginxAtProxy(t *testing.T, p *project) {
-	p.merge(t, "services: {nginx: {"+find(t, read(t, root+"/docs/"+string(reference)), `networks: \[default, idemproxy-http]`)+"}}")
-	p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(reference.block(t, "resolver"), "$", "$$"))
+	p.merge(t, "services: {nginx: {"+find(t, read(t, root+"/docs/"+string(guide)), `networks: \[default, idemproxy-http]`)+"}}")
+	p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(guide.block(t, "resolver"), "$", "$$"))
 }
 
 func pointNginxAtEntry(t *testing.T, p *project) {
@@ -262,7 +263,7 @@ func traefikProject(labels string) string {
 		command: [--entrypoints.web.address=:80, --providers.docker.exposedbydefault=false]}}}`
 }
 
-// traefikLabels returns the labels that the reference asks the proxy to have.
+// traefikLabels returns the labels that the guide asks the proxy to have.
 func (p *project) traefikLabels(t *testing.T) []string {
 	t.Helper()
 	var file struct {
@@ -270,7 +271,7 @@ func (p *project) traefikLabels(t *testing.T) []string {
 	}
 	var pasted struct{ Labels []string }
 	check(t, yaml.Unmarshal([]byte(read(t, filepath.Join(p.dir, "compose.yaml"))), &file))
-	check(t, yaml.Unmarshal([]byte(reference.block(t, "traefik.docker.network")), &pasted))
+	check(t, yaml.Unmarshal([]byte(guide.block(t, "traefik.docker.network")), &pasted))
 	own := slices.DeleteFunc(file.Services.App.Labels, func(label string) bool { return strings.Contains(label, ".services.shop.") })
 	labels := slices.Clone(own)
 	for _, label := range pasted.Labels {
@@ -338,7 +339,7 @@ func TestTraefikRouterForAnotherPort(t *testing.T) {
 	p := newUserProject(t, shape{compose: traefikProject(shared + ", " + payments)})
 	p.paste(t)
 	moveTraefikLabels(t, p)
-	find(t, read(t, root+"/docs/"+string(reference)), "leave that router and its Traefik service where they are")
+	find(t, read(t, root+"/docs/"+string(guide)), "leave that router and its Traefik service where they are")
 	p.merge(t, `services: {app: {environment: {LISTEN: ":3000 :4000"}, labels: [traefik.enable=true, traefik.docker.network=web, `+shared+", "+public+"]}}")
 	p.up(t)
 	p.testRedeploy(t)
@@ -550,20 +551,20 @@ func TestEditingRules(t *testing.T) {
 		undo = p.edit(t, p.rules(), "ttl: 72h", "scope_by_route: true")
 		awaitReload("configuration rejected")
 		wantExit(t, validate(), 2, "key settings changed")
-		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "key settings changed")
+		wantExit(t, p.follow(t, guide, "--force-recreate"), 2, "key settings changed")
 		undo()
 
 		// Only the image's user can tell that the proxy may not read a file.
 		check(t, os.WriteFile(filepath.Join(p.dir, p.proxy, "token"), []byte(strings.Repeat("t", 32)), 0o600))
 		undo = p.edit(t, p.rules(), `\A`, "control: {listen: ':9091', token_file: /etc/idemproxy/token}\n")
-		wantExit(t, p.follow(t, reference, "--force-recreate"), 2, "would not start as user 65532")
+		wantExit(t, p.follow(t, guide, "--force-recreate"), 2, "would not start as user 65532")
 		wantExit(t, p.shell("docker compose exec -T --user 1000 app-idemproxy /idemproxy validate --strict --check-store"), 0, "as user 1000")
 		undo()
 	})
 	p.wantKeys(t, p.proxy, "orders")
 
 	before := p.container(t, p.proxy)
-	p.losesNothing(t, func(*traffic.Load) { run(t, p.follow(t, reference, "--force-recreate")) })
+	p.losesNothing(t, func(*traffic.Load) { run(t, p.follow(t, guide, "--force-recreate")) })
 	if p.container(t, p.proxy) == before {
 		t.Error("the only proxy was not replaced")
 	}

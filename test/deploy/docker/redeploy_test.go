@@ -340,7 +340,7 @@ func TestRedeployServiceThatCallsAnother(t *testing.T) {
 	billing.paste(t)
 	p.addSecondInstance(t, s)
 
-	command := find(t, read(t, root+"/docs/"+string(guide)), "PROXIES=[^`]*")
+	command := find(t, read(t, root+"/docs/"+string(reference)), "PROXIES=[^`]*")
 	p.flawless(t, func() {
 		for _, service := range []string{"billing", "app"} {
 			p.wantRejected(t, p.redeploy(service), service, "several proxies (app-idemproxy billing-idemproxy)")

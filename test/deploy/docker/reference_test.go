@@ -15,7 +15,7 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// This file runs the Compose recipes of docs/reference/deployment.md and
+// This file runs the Compose recipes of deploy/docker/README.md, deploy/entrypoint/README.md, and
 // docs/operations/changing-keys.md.
 
 // heldKey is the held key of the example in upgrades.md.
@@ -84,7 +84,7 @@ func TestProxyAndServiceInOneContainer(t *testing.T) {
 	parallel(t)
 	p := newFileStoreProject(t)
 	const base = "FROM redis:7-alpine\nCOPY --from=shop:1 /shop /\n" // any image with a shell
-	p.write(t, "Dockerfile", base+strings.Replace(reference.block(t, "ENTRYPOINT"), `"node", "server.js"`, `"/shop"`, 1))
+	p.write(t, "Dockerfile", base+strings.Replace(oneContainer.block(t, "ENTRYPOINT"), `"node", "server.js"`, `"/shop"`, 1))
 	run(t, exec.Command("cp", root+"/deploy/entrypoint/entrypoint.sh", p.dir))
 	docker(t, "build", "--tag", "shop:guarded", p.dir)
 	settings := find(t, reference.block(t, "IDEMPROXY_STORE_TYPE: file"), `(?s)    image: .*`)

@@ -22,7 +22,7 @@ import (
 // that continue it.
 func guideBlock(t *testing.T, text string) string {
 	t.Helper()
-	for _, page := range []string{"guides/kubernetes.md", "reference/deployment.md", "operations/upgrades.md"} {
+	for _, page := range []string{"guides/kubernetes.md", "../deploy/kubernetes/README.md", "operations/upgrades.md"} {
 		for _, block := range regexp.MustCompile("(?s)```.*?\n(.*?)```").FindAllStringSubmatch(read(t, "../../../docs/"+page), -1) {
 			if strings.Contains(block[1], text) {
 				return block[1]
@@ -112,7 +112,7 @@ func TestHelmGuide(t *testing.T) {
 	})
 	n.step("upgrade, with the status page and a real warning", func(n *namespace) {
 		n.shell(dir, guideBlock(n.t, "create secret generic idemproxy-control"))
-		control := regexp.MustCompile("`(control: \\{.*?)`").FindStringSubmatch(read(n.t, "../../../docs/reference/deployment.md"))[1]
+		control := regexp.MustCompile("`(control: \\{.*?)`").FindStringSubmatch(read(n.t, deploy+"/kubernetes/README.md"))[1]
 		edit(n.t, values, "  config:\n", "  existingSecret: idemproxy-control\n  config:\n    "+control+"\n")
 		edit(n.t, values, "    routes:\n", "    routes:\n      - {name: refunds, path: /refunds, version: refunds}\n")
 		pods := n.pods("app.kubernetes.io/name=shop")
