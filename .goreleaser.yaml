@@ -1,5 +1,5 @@
 # Builds the archives, packages and SBOMs of a release. scripts/release.sh runs GoReleaser, and does
-# the publishing itself. See docs/development/releasing.md.
+# the publishing itself. See RELEASING.md.
 version: 2
 project_name: idemproxy
 dist: dist/goreleaser

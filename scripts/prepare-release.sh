@@ -4,7 +4,7 @@
 #   scripts/prepare-release.sh OWNER/NAME VERSION    sets the address on GitHub, and the version
 #   scripts/prepare-release.sh VERSION               sets only the version
 #
-# See docs/development/releasing.md.
+# See RELEASING.md.
 set -euo pipefail
 unset CDPATH
 cd "$(dirname "$0")/.."
@@ -89,7 +89,7 @@ print_steps() {
 	END
 	printf '\nCommit the changes:\n  git commit --all --message "release: prepare %s"\n' "$version"
 	[ "$module" != idemproxy ] || { echo 'To publish this version, run the script again with OWNER/NAME.'; return; }
-	printf '\nUnless you have done so, update the figures and snapshots as docs/development/releasing.md describes. Then publish:\n  git tag v%s\n  git push origin HEAD v%s\n' "$version" "$version"
+	printf '\nUnless you have done so, update the figures and snapshots as RELEASING.md describes. Then publish:\n  git tag v%s\n  git push origin HEAD v%s\n' "$version" "$version"
 	[ "$module" = "$old_module" ] || cat <<-END
 
 		GitHub makes new packages private. When the Release workflow has finished, make these public in their settings:

@@ -6,7 +6,7 @@
 #
 # The image is REPOSITORY:VERSION, and the chart is oci://REPOSITORY/charts/idemproxy. Log in with
 # `docker login` first. cosign signs without a key, unless COSIGN_KEY names one.
-# See docs/development/releasing.md.
+# See RELEASING.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,4 +1,4 @@
-# Publishes a release for each version tag. See docs/development/releasing.md.
+# Publishes a release for each version tag. See RELEASING.md.
 name: Release
 
 on:

@@ -110,7 +110,7 @@ func (o jsonObject) fields() (fields []jsonField) {
 
 // writeJSONReference writes the section on --json output.
 func writeJSONReference(t *testing.T, b *strings.Builder) {
-	b.WriteString("\n## JSON output\n\nThese fields of `--json` are [stable](compatibility.md), although text for people may change. The output of `explain --json` is provisional.\n" +
+	b.WriteString("\n## JSON output\n\nThese fields of `--json` are [stable](../operations/upgrades.md#compatibility), although text for people may change. The output of `explain --json` is provisional.\n" +
 		"An optional field is left out if it is empty, zero, or false. A time is an RFC 3339 string.\n")
 	for _, o := range jsonObjects {
 		fmt.Fprintf(b, "\n### %s\n\n%s\n\n| Field | Type | Description |\n| --- | --- | --- |\n", o.name, o.introduction)

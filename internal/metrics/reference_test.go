@@ -64,13 +64,13 @@ func entries() [][2]string {
 		{"client_memory_bytes"},
 		{"max_client_memory_bytes"},
 		{"stalled_clients_disconnected_total", "If it rises, the instance is under attack or needs more memory."},
-		{"upstream_learned_limit", "See [Overload](../guides/overload.md#what-the-proxy-does-in-a-spike)."},
+		{"upstream_learned_limit", "See [Traffic spikes](../operations/running.md#traffic-spikes)."},
 		{"waiting", "See [When requests wait](../operations/running.md#when-requests-wait)."},
 		{"waits_total", "The result is `resumed` or `gave_up`, except for a duplicate. There, `queue_full` means that too many requests are waiting, and `took_over` that the key was released during the wait."},
 		{"# Authentication, recovery, configuration, and logging"},
 		{"jwks_fetches_total"},
 		{"replay_auths_total", "`denied` is the authorization service's decision; `unavailable` means that the check failed."},
-		{"reconciliations_total", "Only `found` resolves a key; see [reconciliation](../guides/reconciliation.md) for the others."},
+		{"reconciliations_total", "Only `found` resolves a key; see [reconciliation](../guides/exactly-once.md#recover-lost-responses-with-a-lookup) for the others."},
 		{"lookup_checks_total", "`failing` means that at least five checks in a row have failed."},
 		{"unusable_references_total"},
 		{"resends_total"},
@@ -89,7 +89,7 @@ const pageHead = "# Metrics\n\n" +
 	"The proxy serves Prometheus metrics at `/metrics` on the admin listener (`admin.listen`, `:9090` by default).\n\n" +
 	"The `route` label is the name of the matching route, and is empty for requests that match no route. Clients cannot influence label values.\n" +
 	"Counters start at zero, but a route's histograms appear only when they are first used.\n" +
-	"A minor version may change the metrics that are marked [provisional](compatibility.md).\n\n" +
+	"A minor version may change the metrics that are marked [provisional](../operations/upgrades.md#compatibility).\n\n" +
 	"To monitor the proxy, start with the included [alerting rules](../../deploy/prometheus/rules.yaml) and [Grafana dashboard](../../deploy/grafana/idemproxy.json).\n" +
 	"[Troubleshooting](../operations/troubleshooting.md) explains how to respond to the alerts.\n"
 

@@ -12,7 +12,7 @@ import (
 	"idemproxy/internal/dedup/policy"
 )
 
-const procedure = "docs/operations/changing-keys.md"
+const procedure = "docs/operations/upgrades.md#change-the-store-or-key-settings"
 
 // A ReloadError lists the changes that would make retries execute again or be rejected.
 type ReloadError []string

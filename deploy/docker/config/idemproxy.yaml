@@ -1,6 +1,6 @@
 # The Compose files set the upstream and the store through environment variables. Changes to routes
 # and defaults apply when you save this file. See docs/reference/configuration.md for all settings.
-# Before you change the store or the key settings, read docs/operations/changing-keys.md.
+# Before you change the store or the key settings, read docs/operations/upgrades.md#change-the-store-or-key-settings.
 
 server:
   outage_timeout: 15s      # how long a restart of the service may take; requests wait meanwhile
@@ -31,14 +31,14 @@ routes:
     # An account ID that your gateway sets:
     # identity_header: X-Account
     # replay_scope_headers: []
-    # A JWT (also exempt the paths that issue tokens; see docs/reference/rules.md#bearer-tokens):
+    # A JWT (also exempt the paths that issue tokens; see docs/guides/identity.md#bearer-tokens):
     # identity: {jwt: {claim: sub, jwks_url: "https://id.example.com/jwks.json", issuer: "https://id.example.com", audience: api}}
     # An API key that never rotates:
     # identity_header: Authorization
     # identity: {permanent: true}
 
     # By default, an operation runs at most once, and you resolve the key of an interrupted one. If a loss is worse
-    # than a rare duplicate, choose at least once (docs/concepts/policies.md):
+    # than a rare duplicate, choose at least once (docs/concepts/guarantees.md#choose-a-policy):
     # on_unknown_outcome: at-least-once
 
   # Add other routes below. "<<: *default" copies the route above, with its optional key, identity, reference, and policy.

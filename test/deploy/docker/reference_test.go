@@ -16,7 +16,7 @@ import (
 )
 
 // This file runs the Compose recipes of deploy/docker/README.md, deploy/entrypoint/README.md, and
-// docs/operations/changing-keys.md.
+// docs/operations/upgrades.md.
 
 // heldKey is the held key of the example in upgrades.md.
 const heldKey = "order-17"

@@ -100,7 +100,7 @@ func TestAmbiguousSharingIsRejected(t *testing.T) {
 		p := harness.NewProxy(t)
 		words := []string{
 			p.ConfigFile + ":7:", p.ConfigFile + ":8:", `route "two" shares its keys with route "one"`, c.reason,
-			"set scope_by_route: true", "docs/operations/changing-keys.md", "scope_by_route: false on both",
+			"set scope_by_route: true", "docs/operations/upgrades.md", "scope_by_route: false on both",
 		}
 		for _, routes := range []string{c.routes("", ""), c.routes(shared, ""), c.routes("", shared)} {
 			cfg := harness.Config{Store: harness.MemoryStore(), UpstreamURL: "http://127.0.0.1:1", Routes: routes}

@@ -24,7 +24,7 @@ var changePause = flag.Duration("change-pause", 3*time.Second, "length of the pa
 
 const stripeRoute = `  - {name: payments, path: /v1/payments}`
 
-// TestChangingKeysUnderLoad follows docs/operations/changing-keys.md while stripe-go retries lost
+// TestChangingKeysUnderLoad follows docs/operations/upgrades.md while stripe-go retries lost
 // responses and timeouts. Run it with -v to see the cost.
 func TestChangingKeysUnderLoad(t *testing.T) {
 	parallelOnLinux(t)

@@ -206,7 +206,7 @@ func TestReloadRejectsKeyScopeChange(t *testing.T) {
 	changed.Defaults = "identity_header: X-Account, mismatch_status: 409"
 	p.Reconfigure(t, changed)
 	p.AwaitReloads(t, "rejected", 1)
-	p.AwaitLog(t, "configuration rejected", "routes[0].identity_header: key settings changed", "docs/operations/changing-keys.md")
+	p.AwaitLog(t, "configuration rejected", "routes[0].identity_header: key settings changed", "docs/operations/upgrades.md")
 	p.Send(t, req).WantReplayOf(t, first)
 	other := req
 	other.Body = "y"

@@ -26,7 +26,7 @@ var encodings = map[string]string{
 	"encrypted": ", encryption: {keys: [{id: a, key: " + strings.Repeat("ab", 32) + "}]}",
 }
 
-// Every 1.x reads the keys that an earlier 1.x wrote; see docs/reference/compatibility.md. If it
+// Every 1.x reads the keys that an earlier 1.x wrote; see docs/operations/upgrades.md. If it
 // couldn't, a retry after an upgrade would be executed again. Each released version has a directory
 // in testdata, with a snapshot of each store in each encoding.
 func TestStoresOfReleasedVersions(t *testing.T) {
