@@ -11,10 +11,10 @@ import (
 // a mismatch, because a rollback must start, and because an old instance in a rolling update looks
 // the same.
 func (c *Checker) RevertedRoutes() (names []string) {
-	own := newRouter(c.own.Routes)
+	own := c.ownRouter()
 	var earlier []*router.Router
 	for _, t := range c.synced {
-		stored := newRouter(c.withPresetMethods(t.Routes))
+		stored := c.routerOf(t)
 		for _, h := range stored.VersionChanges(own) {
 			if t.Lifetimes[h.Old.Index] > 0 && (h.Next.Rule.Version == "" || hadVersion(earlier, h)) {
 				names = append(names, h.Next.Rule.Name)

@@ -1,12 +1,8 @@
 package router
 
 import (
-	"cmp"
 	"fmt"
 	"net/http"
-	"net/url"
-	"path"
-	"slices"
 	"strings"
 
 	"idemproxy/internal/dedup/policy"
@@ -28,7 +24,7 @@ func (rs *Router) CheckReload(after *Router) error {
 		errs = append(errs, c.Path()+": "+c.Message())
 	}
 	breaksReplay := func(old, next *policy.Rule) bool { return old.BreaksReplay(next) != "" }
-	for _, h := range rs.handovers(after, breaksReplay) {
+	for _, h := range newComparison(rs, after).handovers(breaksReplay) {
 		errs = append(errs, fmt.Sprintf("routes[%d].%s: changes how requests on route %q are compared, so retries of earlier requests would be rejected instead of replayed; undo the change, or restart the proxy to accept that; see %s",
 			h.Next.Index, h.Old.Rule.BreaksReplay(h.Next.Rule), h.Old.Rule.Name, procedure))
 	}
@@ -57,14 +53,13 @@ type Change struct {
 // replaced rs.
 func (rs *Router) KeyChanges(after *Router) (changes []Change) {
 	changesKeys := func(old, next *policy.Rule) bool { return len(rs.changedSettings(after, old, next)) > 0 }
-	for _, h := range rs.handovers(after, changesKeys) {
-		isRival := func(other, next *policy.Rule) bool {
-			differs := other.Version != h.Old.Rule.Version ||
-				changesKeys(other, h.Old.Rule) || changesKeys(h.Old.Rule, other)
-			return next == h.Next.Rule && differs
-		}
-		merged := len(rs.handovers(after, isRival)) > 0
-		changes = append(changes, Change{h, rs.changedSettings(after, h.Old.Rule, h.Next.Rule), merged})
+	c := newComparison(rs, after)
+	for _, h := range c.handovers(changesKeys) {
+		old := h.Old.Rule
+		merged := c.takesOver(h.Next, func(other *policy.Rule) bool {
+			return other.Version != old.Version || changesKeys(other, old) || changesKeys(old, other)
+		})
+		changes = append(changes, Change{h, rs.changedSettings(after, old, h.Next.Rule), merged})
 	}
 	return changes
 }
@@ -72,7 +67,7 @@ func (rs *Router) KeyChanges(after *Router) (changes []Change) {
 // VersionChanges returns the handovers to a route with another version, whether or not that is
 // deliberate.
 func (rs *Router) VersionChanges(after *Router) []Handover {
-	return rs.handovers(after, func(old, next *policy.Rule) bool { return old.Version != next.Version })
+	return newComparison(rs, after).handovers(func(old, next *policy.Rule) bool { return old.Version != next.Version })
 }
 
 // changedSettings is like policy.Rule.ChangesKeys. But if old was deleted, a version that next
@@ -133,85 +128,3 @@ func (c Change) remedy() string {
 	}
 	return fmt.Sprintf("To keep the keys, %s. To discard them, %s. If you have sent only test requests, a new version is harmless. Otherwise, it lets completed and held keys run again, so first read %s", keep, discard, procedure)
 }
-
-// handovers returns the pairs of an old and a next route that enforce the same request and satisfy
-// match. It finds these pairs by routing sample requests, so the routes' names don't matter.
-func (rs *Router) handovers(after *Router, match func(old, next *policy.Rule) bool) (found []Handover) {
-	for _, a := range rs.all {
-		for _, b := range after.all {
-			if !match(a.Rule, b.Rule) {
-				continue
-			}
-			for _, r := range sampleRequests(a.Rule, b.Rule) {
-				old, next := rs.Match(r, nil), after.Match(r, nil)
-				if !isEnforced(old) || !isEnforced(next) || !match(old.Rule, next.Rule) {
-					continue
-				}
-				i := slices.IndexFunc(found, func(h Handover) bool { return h.Old == old && h.Next == next })
-				if i < 0 {
-					i, found = len(found), append(found, Handover{Old: old, Next: next})
-				}
-				found[i].Requests = append(found[i].Requests, r)
-			}
-		}
-	}
-	return found
-}
-
-// sampleRequests returns requests that match both rules, if the rules overlap. The requests are
-// chosen to match as few other rules as possible.
-func sampleRequests(a, b *policy.Rule) (requests []*http.Request) {
-	common, ok := commonPath(a.Path, b.Path)
-	if !ok {
-		return nil
-	}
-
-	query, header := url.Values{}, http.Header{}
-	for _, rule := range []*policy.Rule{a, b} {
-		for name, value := range rule.Query {
-			query.Set(name, value)
-		}
-		for name, value := range rule.Headers {
-			header.Set(name, value)
-		}
-	}
-
-	// Try three paths: the common path; its parent, which a pattern ending in a slash or {$} also
-	// matches; and a path that is too deep for any wildcard other than {rest...}.
-	for _, p := range []string{common, path.Dir(common), common + strings.Repeat("/any", 32)} {
-		u, err := url.Parse(p)
-		if err != nil {
-			u = &url.URL{Path: p}
-		}
-		u.RawQuery = query.Encode()
-		for _, method := range a.Methods {
-			requests = append(requests, &http.Request{
-				Method: method, Host: cmp.Or(a.Host, b.Host), URL: u, Header: header,
-			})
-		}
-	}
-	return requests
-}
-
-// commonPath returns a path that matches both patterns. It returns false if the patterns have
-// different literals in the same segment.
-func commonPath(a, b string) (common string, ok bool) {
-	x, y := strings.Split(a, "/")[1:], strings.Split(b, "/")[1:]
-	literal := func(segments []string, i int) string {
-		if i >= len(segments) || strings.HasPrefix(segments[i], "{") {
-			return ""
-		}
-		return segments[i]
-	}
-	for i := range max(len(x), len(y)) {
-		s, t := literal(x, i), literal(y, i)
-		if s != "" && t != "" && !strings.EqualFold(s, t) {
-			return "", false
-		}
-		common += "/" + cmp.Or(s, t, "any")
-	}
-	return common, true
-}
-
-// isEnforced reports whether rt, which may be nil, is in enforce mode.
-func isEnforced(rt *Route) bool { return rt != nil && rt.Rule.Mode == policy.ModeEnforce }
