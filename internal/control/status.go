@@ -1,7 +1,6 @@
 package control
 
 import (
-	"fmt"
 	"net/http"
 	"runtime"
 	"time"
@@ -52,10 +51,7 @@ func (s *Server) status(*http.Request) (any, error) {
 	for i := range conditions {
 		conditions[i].Since = conditions[i].Since.UTC().Truncate(time.Millisecond)
 	}
-	totals, err := s.Metrics.Totals()
-	if err != nil {
-		return nil, fmt.Errorf("read counters: %w", err)
-	}
+	totals := s.Metrics.Totals()
 
 	status := processStatus{
 		Ready: ready, Conditions: conditions, Warnings: s.Program.Warnings(),

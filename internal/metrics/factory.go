@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // A factory creates series that have its labels, and registers each family on first use.
@@ -37,11 +38,10 @@ func (f factory) counter(name, help string) prometheus.Counter {
 }
 
 // counters returns a counter for each allowed value of label.
-func (f factory) counters(name, help, label string, values ...string) Counters {
-	family := f.counterVec(name, help, label)
-	return Counters{newLabelSet(func(value string) prometheus.Counter {
-		return family.WithLabelValues(value)
-	}, values...)}
+func (f factory) counters(name, help, label string, values ...string) *Counters {
+	desc := prometheus.NewDesc("idemproxy_"+name, help, f.names(label), nil)
+	family := register(f, &counterFamily{desc: desc, pairs: map[string]*dto.LabelPair{}})
+	return family.newCounters(f.labels, label, values)
 }
 
 func (f factory) gaugeVec(name, help string, labels ...string) *prometheus.GaugeVec {

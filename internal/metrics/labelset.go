@@ -1,7 +1,5 @@
 package metrics
 
-import "github.com/prometheus/client_golang/prometheus"
-
 // A labelSet holds one metric for each allowed value of a family's last label. The metrics are
 // created up front, so that rate() sees an initial zero and updates need no Prometheus label
 // lookup.
@@ -25,9 +23,3 @@ func (s labelSet[T]) get(value string) T {
 	}
 	return s.create(other)
 }
-
-// Counters holds one counter for each allowed value of a label.
-type Counters struct{ labelSet[prometheus.Counter] }
-
-// Inc increments the counter for value, or the one for "other" if value is not allowed.
-func (c Counters) Inc(value string) { c.get(value).Inc() }

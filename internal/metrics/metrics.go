@@ -22,12 +22,12 @@ type Metrics struct {
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
 	RecordSizes                                          prometheus.Observer
 	// by ReloadSuccess, ReloadRejected, or ReloadUnchanged
-	Reloads Counters
+	Reloads *Counters
 
 	registry                                *prometheus.Registry
 	notReady, storeDown, unacknowledgedLoss prometheus.Gauge
 	reloadRejected                          prometheus.Gauge
-	actions, jwksFetches                    Counters
+	actions, jwksFetches                    *Counters
 	operations                              labelSet[operation]
 	unresolved                              atomic.Pointer[scanResult]
 	usage                                   *prometheus.GaugeVec
@@ -183,5 +183,5 @@ func (m *Metrics) JWKSFetch(ok bool) {
 // OperatorAction counts keys that an operator resolved or purged, whether through this instance,
 // another instance, or the command line.
 func (m *Metrics) OperatorAction(action string, keys int) {
-	m.actions.get(action).Add(float64(max(keys, 0)))
+	m.actions.add(action, uint64(max(keys, 0)))
 }

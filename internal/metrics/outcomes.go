@@ -1,10 +1,5 @@
 package metrics
 
-import (
-	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
-)
-
 // Outcomes counts the requests of one rule by outcome.
 type Outcomes struct {
 	Executed      int64 `json:"executed,omitempty"`
@@ -35,10 +30,4 @@ func (m *Metrics) Outcomes() map[string]Outcomes {
 		}
 	}
 	return all
-}
-
-func counterValue(c prometheus.Counter) int64 {
-	var metric dto.Metric
-	_ = c.Write(&metric) // cannot fail for a counter
-	return int64(metric.GetCounter().GetValue())
 }

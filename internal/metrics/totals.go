@@ -1,8 +1,7 @@
 package metrics
 
 import (
-	"fmt"
-
+	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 )
 
@@ -33,72 +32,63 @@ type Timing struct {
 	Seconds float64 `json:"seconds"`
 }
 
-func (t Timing) plus(h *dto.Histogram) Timing {
+// plus adds the events of a histogram.
+func (t Timing) plus(histogram prometheus.Observer) Timing {
+	h := read(histogram.(prometheus.Metric)).GetHistogram()
 	return Timing{t.Count + h.GetSampleCount(), t.Seconds + h.GetSampleSum()}
 }
 
-// Totals returns a snapshot of the counters. It costs as much as a scrape.
-func (m *Metrics) Totals() (Totals, error) {
-	families, err := m.registry.Gather()
-	if err != nil {
-		return Totals{}, fmt.Errorf("gather counters: %w", err)
+// Totals returns a snapshot of the counters.
+func (m *Metrics) Totals() Totals {
+	totals := Totals{Routes: map[string]Counts{}, Store: map[string]Timing{}, UnmatchedKeys: counterValue(m.UnmatchedKeys)}
+	for name, o := range m.operations.known {
+		totals.Store[name] = Timing{}.plus(o.latency)
 	}
 
-	totals := Totals{Routes: map[string]Counts{}, Store: map[string]Timing{}}
-	for _, family := range families {
-		for _, metric := range family.GetMetric() {
-			route, labelValue := "", ""
-			for _, label := range metric.GetLabel() {
-				if label.GetName() == "route" {
-					route = label.GetValue()
-				} else {
-					labelValue = label.GetValue()
-				}
-			}
-
-			name := family.GetName()
-			switch name {
-			case "idemproxy_store_duration_seconds":
-				totals.Store[labelValue] = Timing{}.plus(metric.GetHistogram())
-			case "idemproxy_unmatched_keys_total":
-				totals.UnmatchedKeys = int64(metric.GetCounter().GetValue())
-			default:
-				totals.Routes[route] = totals.Routes[route].with(name, labelValue, metric)
-			}
-		}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for name, r := range m.routes {
+		totals.Routes[name] = r.counts()
 	}
-	return totals, nil
+	return totals
 }
 
-func (c Counts) with(family, labelValue string, metric *dto.Metric) Counts {
-	value := int64(metric.GetCounter().GetValue() + metric.GetGauge().GetValue())
-	count := func(counts *map[string]int64) {
-		if *counts == nil {
-			*counts = map[string]int64{}
-		}
-		(*counts)[labelValue] = value
+func (r *Route) counts() Counts {
+	c := Counts{
+		InFlight:        gaugeValue(r.InFlight),
+		Requests:        map[string]int64{outcomePassedThrough: counterValue(r.PassedThrough)},
+		ReplayedErrors:  counterValue(r.ReplayedErrors),
+		Conflicts:       r.conflicts.snapshot(),
+		Rejects:         r.rejects.snapshot(),
+		UnknownOutcomes: r.UnknownOutcomes.snapshot(),
 	}
-	switch family {
-	case "idemproxy_in_flight":
-		c.InFlight = value
-	case "idemproxy_waiting":
-		c.Waiting += value
-	case "idemproxy_requests_total":
-		count(&c.Requests)
-	case "idemproxy_replayed_errors_total":
-		c.ReplayedErrors = value
-	case "idemproxy_conflicts_total":
-		count(&c.Conflicts)
-	case "idemproxy_rejects_total":
-		count(&c.Rejects)
-	case "idemproxy_unknown_outcomes_total":
-		count(&c.UnknownOutcomes)
-	case "idemproxy_observed_requests_total":
-		count(&c.Would)
-	case "idemproxy_overhead_seconds":
-		c.Overhead = c.Overhead.plus(metric.GetHistogram())
-	case "idemproxy_upstream_duration_seconds":
-		c.Upstream = c.Upstream.plus(metric.GetHistogram())
+	for _, w := range r.waits.known {
+		c.Waiting += gaugeValue(w.current)
+	}
+	for name, o := range map[string]outcome{
+		outcomeExecuted: r.executed, outcomeReplayed: r.replayed, outcomeRejected: r.rejected,
+		outcomeReleased: r.released, outcomeFailed: r.failed,
+	} {
+		c.Requests[name] = counterValue(o.requests)
+		if o.overhead.created.Load() {
+			c.Overhead = c.Overhead.plus(o.overhead.get())
+		}
+	}
+	if r.upstream.created.Load() {
+		c.Upstream = c.Upstream.plus(r.upstream.get())
+	}
+	if r.would.created.Load() {
+		c.Would = r.would.get().snapshot()
 	}
 	return c
+}
+
+func counterValue(c prometheus.Counter) int64 { return int64(read(c).GetCounter().GetValue()) }
+
+func gaugeValue(g prometheus.Gauge) int64 { return int64(read(g).GetGauge().GetValue()) }
+
+func read(m prometheus.Metric) *dto.Metric {
+	var out dto.Metric
+	_ = m.Write(&out) // cannot fail for the library's own types
+	return &out
 }
