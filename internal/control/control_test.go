@@ -271,7 +271,8 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 	}
 }
 
-// A response is encoded before its status is sent, so an encoding error can still become a 500.
+// The start of a response is encoded before its status is sent, so an encoding error can still
+// become a 500.
 func TestEncodingError(t *testing.T) {
 	c, err := start(t, nil)
 	if err != nil {
