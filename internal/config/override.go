@@ -23,6 +23,9 @@ func (d *decoder) override(value reflect.Value, path string, flags map[string]*p
 	v := viper.NewWithOptions(viper.KeyDelimiter("\n"))
 	v.AllowEmptyEnv(true)
 	walkLeaves(value, path, func(path string, field reflect.Value) {
+		if _, set := os.LookupEnv(envName(path)); !set && flags[path] == nil {
+			return // Viper would keep a binding for each setting of each route
+		}
 		origin := Origin{Source: "environment " + envName(path)}
 		_ = v.BindEnv(path, envName(path)) // fails only if called without arguments
 		if flag := flags[path]; flag != nil {

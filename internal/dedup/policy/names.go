@@ -27,8 +27,10 @@ func isOtherPunctuation(c rune) bool {
 
 // CleanHost lowercases h and strips its port, IPv6 brackets, and trailing dot.
 func CleanHost(h string) string {
-	if host, _, err := net.SplitHostPort(h); err == nil {
-		h = host
+	if strings.Contains(h, ":") { // otherwise, SplitHostPort would allocate an error
+		if host, _, err := net.SplitHostPort(h); err == nil {
+			h = host
+		}
 	}
 	return strings.TrimSuffix(strings.ToLower(strings.Trim(h, "[]")), ".")
 }
