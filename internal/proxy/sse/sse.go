@@ -77,23 +77,35 @@ type Finder struct {
 // Scan consumes the next chunk of the stream and reports whether the target event ends in that
 // chunk. If so, it also returns the offset just past the event.
 func (s *Finder) Scan(chunk []byte) (offset int, found bool) {
-	for i, b := range chunk {
-		line, ended := s.read(b)
+	for i := 0; i < len(chunk); i++ {
+		line, ended := s.read(chunk[i])
 		if !ended {
 			continue
 		}
 		id, isID := parseID(line)
 		switch {
 		case len(line) == 0 && s.matched:
-			if b == '\r' && bytes.HasPrefix(chunk[i+1:], []byte("\n")) {
+			if bytes.HasPrefix(chunk[i:], []byte("\r\n")) {
 				i++
 			}
 			return i + 1, true
 		case isID:
 			s.matched = string(id) == s.ID
 		}
+
+		if !s.matched {
+			i += s.irrelevantLines(chunk[i+1:])
+			s.afterCR = chunk[i] == '\r'
+		}
 	}
 	return 0, false
+}
+
+// irrelevantLines returns the length of the complete lines at the start of b that don't contain the
+// wanted ID. Searching for the ID is much faster than parsing them.
+func (s *Finder) irrelevantLines(b []byte) int {
+	before, _, _ := bytes.Cut(b, []byte(s.ID))
+	return bytes.LastIndexAny(before, "\r\n") + 1
 }
 
 // AddIDs wraps the body of an SSE response so that every event with data has an ID, which lets
