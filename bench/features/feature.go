@@ -21,6 +21,11 @@ type feature struct {
 // features returns all features, in the order of the table.
 func features() []feature {
 	return slices.Concat(
+		floorFeatures(),
+		requestFeatures(),
+		streamFeatures(),
+		tokenFeatures(),
+		reloadFeatures(),
 		routeFeatures(),
 		keyFeatures(),
 	)

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"idemproxy/test/support/testenv"
 )
 
@@ -74,6 +76,18 @@ store: {%s, timeout: 20s}
 	l.cleanups = append(l.cleanups, func() { in.Kill() })
 	l.clocks = append(l.clocks, in.cpuTime)
 	return in, nil
+}
+
+// serveOnRedis starts an upstream, Redis, and an instance. It also returns a client for Redis.
+func (l *lab) serveOnRedis(upstream http.HandlerFunc, routes string) (*instance, *redis.Client, error) {
+	server, store, err := l.redis()
+	if err != nil {
+		return nil, nil, err
+	}
+	client := redis.NewClient(&redis.Options{Addr: server.Addr()})
+	l.cleanups = append(l.cleanups, func() { _ = client.Close() })
+	in, err := l.serve(l.upstream(upstream), store, routes)
+	return in, client, err
 }
 
 // setRoutes replaces the configuration file atomically.

@@ -10,6 +10,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	serveFloorIfRequested()
 	testenv.ExitUnlessSuite(m)
 	os.Exit(m.Run())
 }
