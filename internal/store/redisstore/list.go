@@ -106,29 +106,54 @@ func (s *Store) scan(
 
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !s.holdsOperation(key) })
 	if skip != nil {
-		keys = filterByHeader(ctx, master, keys, skip)
+		keys = s.filterByHeader(ctx, master, keys, skip)
 	}
 	page, err = s.getAll(ctx, master, keys)
 	return page, next, err
 }
 
-// filterByHeader omits the keys for whose header skip returns true. A plain command costs the
-// server much less than a script.
-func filterByHeader(
+// filterByHeader omits the keys for whose header skip returns true.
+func (s *Store) filterByHeader(
 	ctx context.Context, master redis.Cmdable, keys []string, skip func(header string) bool,
 ) (others []string) {
-	pipe := master.Pipeline()
-	headers := make([]*redis.StringCmd, len(keys))
-	for i, key := range keys {
-		headers[i] = pipe.GetRange(ctx, key, 0, int64(headerLength)-1)
-	}
-	_, _ = pipe.Exec(ctx) // a key whose read has failed is kept
-	for i, key := range keys {
-		if !skip(headers[i].Val()) {
-			others = append(others, key)
+	for i, header := range s.readHeaders(ctx, master, keys) {
+		if !skip(header) {
+			others = append(others, keys[i])
 		}
 	}
 	return others
+}
+
+// luaHeaders returns the header of each of its keys, or "" if it can't be read.
+const luaHeaders = `
+local headers = {}
+for i = 1, #KEYS do
+  local header = redis.pcall('GETRANGE', KEYS[i], '0', '39')
+  headers[i] = type(header) == 'string' and header or ''
+end
+return headers
+`
+
+// readHeaders returns the header of each key, or "" if the read has failed. One script for all keys
+// is cheapest. A sharded server rejects that, and gets a plain command for each key.
+func (s *Store) readHeaders(ctx context.Context, master redis.Cmdable, keys []string) []string {
+	if len(keys) > 0 && s.updatesIndex() {
+		if headers, err := master.Eval(ctx, luaHeaders, keys).StringSlice(); err == nil && len(headers) == len(keys) {
+			return headers
+		}
+	}
+
+	pipe := master.Pipeline()
+	replies := make([]*redis.StringCmd, len(keys))
+	for i, key := range keys {
+		replies[i] = pipe.GetRange(ctx, key, 0, int64(headerLength)-1)
+	}
+	_, _ = pipe.Exec(ctx) // each reply has its own error
+	headers := make([]string, len(keys))
+	for i, reply := range replies {
+		headers[i] = reply.Val()
+	}
+	return headers
 }
 
 // getAll fetches the entries for the given Redis keys. If a pipelined read fails, getAll retries it
