@@ -50,7 +50,7 @@ func Await(ctx context.Context, deadline time.Time, c Change) error {
 		if answer.Elsewhere {
 			return nil
 		}
-		master.record(answer)
+		master.record(answer, time.Since(began))
 		if answer.HasChange && answer.Replicas >= awaited {
 			return nil
 		}

@@ -24,6 +24,13 @@ const (
 	// failover, which Sentinel announces after about a second, and is shorter than the default
 	// outage_timeout.
 	Patience = 3 * time.Second
+	// calmTime is how long prompt acknowledgments must last before the next stall gets the whole
+	// Patience again. Otherwise, a replica that flaps or is slightly too far away would stall
+	// changes forever, because it acknowledges one now and then.
+	calmTime = time.Second
+	// memory is how long an earlier stall counts if no prompt acknowledgment follows it. It is also
+	// how long a replica that keeps falling behind is left out.
+	memory = time.Minute
 	// restartTime is how long a replica may take to come back in a rolling update, which then fails
 	// over immediately. For this long, trials run without a pause, even on an idle instance.
 	restartTime = 10 * time.Minute
@@ -39,11 +46,12 @@ type Master struct {
 
 	mu           sync.Mutex
 	runID        string
-	known        int       // replicas that are online, or have been recently
-	awaited      int       // those that keep up, so that changes wait for them
-	acknowledged bool      // some replica has acknowledged a change
-	skipped      bool      // the latest wait ended at its deadline
-	stalledAt    time.Time // zero unless an awaited replica is behind
+	known        int  // replicas that are online, or have been recently
+	awaited      int  // those that keep up, so that changes wait for them
+	acknowledged bool // some replica has acknowledged a change
+	skipped      bool // the latest wait ended at its deadline
+	stall        stall
+	drops        int       // how often Patience has run out, without a pause of restartTime
 	droppedAt    time.Time // when Behind last rose
 	inTrial      bool
 	nextTrial    time.Time
@@ -73,7 +81,8 @@ func (m *Master) Observe(s Status) {
 	case isNew && s.Promoted:
 		m.known = max(m.known, 1)
 		m.awaited = s.Replicas
-		m.stalledAt = time.Time{}
+		m.stall = stall{}
+		m.drops = 0
 	case isNew && s.HadReplica:
 		m.awaited = max(m.awaited, s.Replicas, 1)
 	case !isNew && !m.acknowledged && !s.HadReplica: // the only replica was a backup tool
@@ -122,12 +131,9 @@ func (m *Master) BeginTrial() bool {
 // Its argument is like Change.Ask.
 func (m *Master) Try(ask func(replicas int) Answer) {
 	for {
-		m.mu.Lock()
-		known := m.known
-		m.mu.Unlock()
-
-		answer := ask(known)
-		m.record(answer)
+		began := time.Now()
+		answer := ask(m.Awaited() + 1)
+		m.record(answer, time.Since(began))
 		if m.endTrial(answer) {
 			return
 		}
@@ -147,20 +153,71 @@ func (m *Master) endTrial(a Answer) bool {
 	return !m.inTrial
 }
 
-// record notes how many replicas have acknowledged a change.
-func (m *Master) record(a Answer) {
+// record notes how many replicas have acknowledged a change, and how long the answer took. Redis
+// checks the timeout of a WAIT only ten times a second, so an answer can come after MaxLag.
+func (m *Master) record(a Answer, took time.Duration) {
 	defer m.update()()
 	m.known = max(m.known, a.Replicas)
 	m.acknowledged = m.acknowledged || a.Replicas > 0
-	if m.stalledAt.IsZero() {
-		m.stalledAt = time.Now()
+
+	if a.Replicas < m.awaited {
+		if a.Refused || m.stall.extend() >= Patience {
+			m.drop(a)
+		}
+		return
 	}
 
-	givesUp := a.Refused || time.Since(m.stalledAt) >= Patience
-	if a.Replicas >= m.awaited || givesUp {
+	prompt := took <= MaxLag
+	m.stall.end(prompt)
+	m.skipped = false
+	// A rolling update restarts each replica once, so only further drops show that one is flapping.
+	flapping := m.drops > m.known+1 && time.Since(m.droppedAt) < memory
+	if prompt && !flapping {
 		m.awaited = a.Replicas
-		m.skipped = false
-		m.stalledAt = time.Time{}
+	}
+}
+
+// drop stops waiting for the replicas that are missing from a.
+func (m *Master) drop(a Answer) {
+	if time.Since(m.droppedAt) >= restartTime {
+		m.drops = 0
+	}
+	if !a.Refused {
+		m.drops++
+	}
+	m.awaited = a.Replicas
+	m.skipped = false
+	m.stall = stall{}
+}
+
+// A stall measures how long changes have waited for replicas that are behind, across short
+// recoveries.
+type stall struct {
+	began   time.Time // zero unless an awaited replica is behind
+	ended   time.Time
+	earlier time.Duration // spent before the latest recovery
+}
+
+// extend notes that a replica is behind, and returns the length of the stall.
+func (s *stall) extend() time.Duration {
+	if s.began.IsZero() {
+		s.began = time.Now()
+		if time.Since(s.ended) >= memory {
+			s.earlier = 0
+		}
+	}
+	return s.earlier + time.Since(s.began)
+}
+
+// end notes that the awaited replicas have acknowledged a change.
+func (s *stall) end(prompt bool) {
+	switch {
+	case !s.began.IsZero():
+		s.earlier += time.Since(s.began)
+		s.began = time.Time{}
+		s.ended = time.Now()
+	case prompt && time.Since(s.ended) >= calmTime:
+		s.earlier = 0
 	}
 }
 

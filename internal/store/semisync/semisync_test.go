@@ -14,6 +14,7 @@ type server struct {
 	master       semisync.Master
 	prompt, asks atomic.Int64
 	refuses      atomic.Bool
+	distant      atomic.Bool // the replicas acknowledge only every fifth change, and too late
 }
 
 // start returns a server with the given number of replicas. Its trials end with the test.
@@ -32,9 +33,19 @@ func (s *server) Master() *semisync.Master { return &s.master }
 func (*server) Repeat() bool               { return true }
 
 func (s *server) Ask(replicas int) semisync.Answer {
-	s.asks.Add(1)
+	ask := s.asks.Add(1)
 	if s.refuses.Load() {
 		return semisync.Answer{HasChange: true, Refused: true}
+	}
+	if s.distant.Load() && replicas > 0 {
+		time.Sleep(semisync.MaxLag * 3 / 2)
+		if ask%5 != 0 {
+			return semisync.Answer{HasChange: true}
+		}
+		return semisync.Answer{HasChange: true, Replicas: int(s.prompt.Load())}
+	}
+	if s.distant.Load() {
+		return semisync.Answer{HasChange: true}
 	}
 	if int(s.prompt.Load()) < replicas {
 		time.Sleep(semisync.MaxLag)
@@ -55,6 +66,73 @@ func (s *server) write(t *testing.T, lease, wantWait time.Duration, wantBehind i
 	if s.master.BeginTrial() {
 		go s.master.Try(s.Ask)
 	}
+}
+
+// waitDuring makes a change after each pause, and returns the total wait.
+func (s *server) waitDuring(t *testing.T, period, pause time.Duration) (total time.Duration) {
+	t.Helper()
+	for end := time.Now().Add(period); time.Now().Before(end); time.Sleep(pause) {
+		began := time.Now()
+		if err := semisync.Await(t.Context(), began.Add(semisync.Limit(0)), s); err != nil {
+			t.Fatal(err)
+		}
+		total += time.Since(began)
+		if s.master.BeginTrial() {
+			go s.master.Try(s.Ask)
+		}
+	}
+	return total
+}
+
+func TestReplicaThatIsSlightlyTooFarAwayIsDroppedOnce(t *testing.T) {
+	for _, pause := range []time.Duration{10 * time.Millisecond, 20 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			s := start(t, 1)
+			s.distant.Store(true)
+			if wait := s.waitDuring(t, 5*time.Minute, pause); wait > 2*semisync.Patience || s.master.Behind() != 1 {
+				t.Errorf("pause %v: waited %v with %d replicas behind, want about %v and 1", pause, wait, s.master.Behind(), semisync.Patience)
+			}
+		})
+	}
+}
+
+func TestFlappingReplicaIsLeftOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const period = 7 * time.Minute
+		s := start(t, 1)
+		go func() {
+			for range period / (2800 * time.Millisecond) {
+				s.prompt.Store(0)
+				time.Sleep(2500 * time.Millisecond)
+				s.prompt.Store(1)
+				time.Sleep(300 * time.Millisecond)
+			}
+		}()
+		if wait := s.waitDuring(t, period, 50*time.Millisecond); wait > period/10 {
+			t.Errorf("waited %v of %v, want at most a tenth", wait, period)
+		}
+
+		s.waitDuring(t, 2*time.Minute, time.Second)
+		s.prompt.Store(0)
+		s.write(t, 0, semisync.Patience, 1) // it has settled, and is awaited again
+	})
+}
+
+// A failover that follows a hiccup, or the restart of each replica, needs the whole Patience.
+func TestPatienceReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := start(t, 2)
+		s.prompt.Store(1)
+		time.AfterFunc(2*time.Second, func() { s.prompt.Store(2) })
+		s.write(t, 0, 2*time.Second, 0)
+		s.waitDuring(t, 2*time.Second, 100*time.Millisecond)
+		for range 3 {
+			s.prompt.Store(1)
+			s.write(t, 0, semisync.Patience, 1)
+			s.prompt.Store(2)
+			time.Sleep(3 * semisync.MaxLag)
+		}
+	})
 }
 
 func TestEachReplicaThatKeepsUpIsAwaited(t *testing.T) {
