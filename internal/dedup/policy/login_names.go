@@ -36,7 +36,9 @@ var (
 		"csrf", "xsrf", "verificationtoken", // CSRF checks
 		"waf-token",                                                                          // firewalls
 		"ai_session", "rl_session", "sbjs_", "_hjsession", "_uetsid", "ttcsid", "optimizely", // analytics
-		"__stripe_", "intercom-", // widgets
+		"analytics", "ab.storage.", // analytics
+		"__stripe_", "intercom-", "fortertoken", // widgets
+		"expir", // the time at which a session ends
 	}
 )
 

@@ -155,6 +155,7 @@ func TestHonestRetriesAreReplayed(t *testing.T) {
 	for _, cookie := range []string{
 		"_ga", "ai_session", "_hjSession_1", "sbjs_session", "_uetsid", "rl_session", "aws-waf-token", "__cf_bm", "incap_ses_1",
 		"AWSALB", "csrftoken", "XSRF-TOKEN", "__RequestVerificationToken", "__stripe_sid", "intercom-session-a", "sidebar_state",
+		"analytics_session_id.last_access", "ab.storage.sessionId.1", "forterToken", "sessionExpiry",
 	} {
 		cases[cookie] = [2]harness.Request{headers("Cookie: sid=ann; " + cookie + "=1"), headers("Cookie: sid=ann; " + cookie + "=2")}
 	}
