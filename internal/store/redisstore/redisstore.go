@@ -107,7 +107,7 @@ func (s *Store) swapOnce(
 	}
 
 	if isNewClaim(expected, next) {
-		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil {
+		if unsafe := s.knownUnsafe(ctx, id); unsafe != nil && !next.BestEffort {
 			found, err = s.Get(ctx, id)
 			if err == nil && found.Version() != expected {
 				// the ID is taken, so report a conflict even on an unsafe master

@@ -73,6 +73,9 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Versi
 // error wraps driver.ErrNotApplied only if the claim can't come back.
 func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected driver.Version, claim driver.Entry) error {
 	err := s.verifyMaster(ctx, id)
+	if claim.BestEffort && errors.Is(err, driver.ErrUnsafe) {
+		err = nil
+	}
 	if err == nil && s.waitReplicas > 0 {
 		err = s.confirmChange(ctx, id, expected, claim)
 	}

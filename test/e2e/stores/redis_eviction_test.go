@@ -46,6 +46,32 @@ func TestEvictingRedisAppearsAfterStartup(t *testing.T) {
 	}
 }
 
+// Rejecting the claims of a route that fails open would leave it unguarded for good.
+func TestUnsafeRedisStillGuardsRoutesThatFailOpen(t *testing.T) {
+	t.Parallel()
+	for name, args := range map[string][]string{
+		"evicts":     {"--maxmemory-policy", "volatile-lru"},
+		"hides INFO": {"--user", "default", "on", "nopass", "~*", "+@all", "-info"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server, up := testenv.StartRedis(t), harness.NewUpstream(t, harness.Created)
+			server.Kill()
+			p := harness.Start(t, harness.Config{
+				Store: harness.RedisStoreAt(server.Addr(), 30*time.Second), UpstreamURL: up.URL, SkipReadyWait: true,
+				Routes: "  - {name: pay, path: /pay, on_store_failure: pass-through}",
+			})
+			server.Restart(args...)
+			p.AwaitLog(t, "require_noeviction")
+
+			for _, r := range newPayments(5) {
+				p.SendAndReplay(t, r, 201)
+			}
+			up.WantExecutions(t, 5)
+		})
+	}
+}
+
 func TestEvictionIsEnabledAtRuntime(t *testing.T) {
 	t.Parallel()
 	server, g := testenv.StartRedis(t), harness.NewGate(t)
