@@ -16,7 +16,7 @@ type Text struct {
 	Bytes []byte // nil if the body is not text
 
 	Lossy    bool // invalid bytes were replaced, so any value may have been misread
-	Disputed bool // a label names another character set, so a pattern may have misread the letters
+	Disputed bool // the character set may be another, so a pattern may have misread the letters
 }
 
 // DecodeResponse converts the body of a response. Its labels are often false, and valid UTF-8 is
@@ -32,6 +32,7 @@ func DecodeResponse(header textproto.MIMEHeader, body []byte) Text {
 	switch {
 	case isUTF16(body):
 		charset = utf16Charset(body)
+		isDisputed = body[0] == 0 || body[1] == 0 // without a byte order mark, it may be binary
 	case len(labels) == 0, len(TrimBOM(body)) < len(body):
 	case utf8.Valid(body) && labels[0] != "iso-2022-jp": // which uses only ASCII's bytes
 		isDisputed = true

@@ -25,18 +25,24 @@ func TestConditionsReadResponsesAsWritten(t *testing.T) {
 		condition, contentType, body string
 		want                         result
 	}{
-		"second byte in Shift_JIS":   {code, "text/plain; charset=shift_jis", "\x81E2027", success},
-		"error in Shift_JIS":         {code, "text/plain; charset=shift_jis", "\x81E E2027", failure},
-		"unlabeled Shift_JIS":        {code, "text/plain", "\x81E2027", doubtful},
-		"private character":          {"{body_not_matches: 成功}", latin1, shiftJIS + "<r>\x90\xac\x8c\xf7 \xf0\x40</r>", success},
-		"UTF-8 that declares UTF-16": {"{body_not_matches: Bestätigt}", latin1, `<?xml version="1.0" encoding="utf-16"?><r>Bestätigt</r>`, success},
-		"UTF-8 labeled Latin-1":      {"{body_not_matches: Bestätigt}", latin1, "Bestätigt", success},
-		"JSON in Latin-1":            {"{json: /error}", "application/json; charset=iso-8859-1", `{"error": "St` + "\xf6" + `rung"}`, failure},
-		"XML in UTF-16":              {"{xml: //Fault}", "text/xml", harness.UTF16(binary.LittleEndian, "\ufeff<r><Fault>ä</Fault></r>"), failure},
-		"False":                      {isFalse, "text/xml", "<r><Success>False</Success></r>", failure},
-		"True":                       {isFalse, "text/xml", "<r><Success>True</Success></r>", success},
-		"False in JSON":              {"{json: /ok, equals: False}", "application/json", `{"ok": false}`, failure},
-		"False is no error":          {"{xml: //Error}", "text/xml", "<r><Error>False</Error></r>", success},
+		"second byte in Shift_JIS":     {code, "text/plain; charset=shift_jis", "\x81E2027", success},
+		"error in Shift_JIS":           {code, "text/plain; charset=shift_jis", "\x81E E2027", failure},
+		"unlabeled Shift_JIS":          {code, "text/plain", "\x81E2027", doubtful},
+		"private character":            {"{body_not_matches: 成功}", latin1, shiftJIS + "<r>\x90\xac\x8c\xf7 \xf0\x40</r>", success},
+		"UTF-8 that declares UTF-16":   {"{body_not_matches: Bestätigt}", latin1, `<?xml version="1.0" encoding="utf-16"?><r>Bestätigt</r>`, success},
+		"UTF-8 labeled Latin-1":        {"{body_not_matches: Bestätigt}", latin1, "Bestätigt", success},
+		"stray byte in a success":      {"{body_not_matches: Bestätigt}", latin1, "Bestätigt, M\xfcller", doubtful},
+		"stray byte in a failure":      {"{body_matches: Störung}", latin1, "Störung, M\xfcller", doubtful},
+		"pattern in Latin-1":           {"{body_matches: Störung}", latin1, "St\xf6rung", failure},
+		"mislabeled after the verdict": {"{body_not_matches: ^success}", latin1, "fail: 数据库错误", failure},
+		"invalid after the verdict":    {"{body_matches: ^ERROR}", "text/plain", "ERROR: gest\xf6rt", failure},
+		"binary":                       {"{body_not_matches: OK}", "application/x-protobuf", "\x08\x00\x12\x02OK", doubtful},
+		"JSON in Latin-1":              {"{json: /error}", "application/json; charset=iso-8859-1", `{"error": "St` + "\xf6" + `rung"}`, failure},
+		"XML in UTF-16":                {"{xml: //Fault}", "text/xml", harness.UTF16(binary.LittleEndian, "\ufeff<r><Fault>ä</Fault></r>"), failure},
+		"False":                        {isFalse, "text/xml", "<r><Success>False</Success></r>", failure},
+		"True":                         {isFalse, "text/xml", "<r><Success>True</Success></r>", success},
+		"False in JSON":                {"{json: /ok, equals: False}", "application/json", `{"ok": false}`, failure},
+		"False is no error":            {"{xml: //Error}", "text/xml", "<r><Error>False</Error></r>", success},
 	} {
 		t.Run(name, func(t *testing.T) {
 			up := harness.NewUpstream(t, func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
