@@ -169,6 +169,8 @@ var (
 	firstLineEndsInCR = regexp.MustCompile(`^[^\r\n]*\r[^\n]`)
 	// headerRow matches the row with the column key_hash, and captures the separators around it.
 	headerRow = regexp.MustCompile(`(?im)^(?:.*([,;\t]))?[ "]*key_hash[ "]*(?:([,;\t])|\r?$)`)
+	// hashCell matches a cell that holds a key hash.
+	hashCell = regexp.MustCompile(`(?m)(?:^|[,;\t])[ "']*[\w-]{43}[ "]*(?:[,;\t]|\r?$)`)
 )
 
 // newTableReader returns a reader whose first record is the header row. It reports the line numbers
@@ -183,6 +185,9 @@ func newTableReader(text string) (*csv.Reader, error) {
 	}
 
 	start := headerRow.FindStringIndex(text)[0]
+	if hashCell.MatchString(text[:start]) {
+		return nil, errors.New("there are keys above the header, as after sorting all rows; move the header to the top")
+	}
 	emptyLines := strings.Repeat("\n", strings.Count(text[:start], "\n"))
 	in := csv.NewReader(strings.NewReader(emptyLines + text[start:]))
 	in.Comma = rune(cmp.Or(header[2], header[1], ",")[0])
