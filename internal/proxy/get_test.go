@@ -83,6 +83,20 @@ func TestHEADOnRouteThatRequiresIdentity(t *testing.T) {
 	}
 }
 
+func TestHEADOnRouteWithKeyInBody(t *testing.T) {
+	t.Parallel()
+	f := newTestProxy(t, options(serve(t, func(http.ResponseWriter, *http.Request) {}),
+		ruleFor("/cb", guardsGET, func(r *policy.Rule) {
+			r.MissingHeader = policy.MissingDerive
+			r.KeyFrom = append(r.KeyFrom, policy.KeySource{JSON: "/id"})
+		})))
+	for target, want := range map[string]int{"/cb": 200, "/cb?id=1": 405, "/cb?id=1&id=2": 405} {
+		if got := f.statusOf("HEAD " + target + " HTTP/1.1\r\nHost: x\r\n\r\n"); got != want {
+			t.Errorf("%s: got status %d, want %d", target, got, want)
+		}
+	}
+}
+
 // statusOf is like send, but does not read the body, which the response to a HEAD request lacks.
 func (f *testProxy) statusOf(request string) int {
 	f.Helper()

@@ -32,6 +32,9 @@ func (v *Validator) validateHead(
 	if rej == nil && result.Operation.ID == "" {
 		return result, nil
 	}
+	if rej != nil && rej.Reason == rejection.MissingKey && !request.OverridesMethod() {
+		return Result{}, v.checkHeader(r, false)
+	}
 	return Result{}, rejection.New(rejection.MethodNotAllowed,
 		"This route does not accept HEAD, because it could repeat the operation of a GET. The request was not forwarded.")
 }
