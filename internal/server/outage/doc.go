@@ -1,5 +1,5 @@
 // Package outage detects that the upstream is down, so that requests with new keys can wait instead
-// of being claimed and then failing. docs/reference/limits.md lists the behavior that operators
+// of being claimed and then failing. docs/operations/running.md lists the behavior that operators
 // see.
 //
 // There are two kinds of outage: the upstream accepts no connections, or it accepts requests and
