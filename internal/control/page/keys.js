@@ -161,7 +161,7 @@ function unknownNote(n) {
 function showErrorScan(n) {
   const { asOf, running, pages, found, error } = errorScan();
   const age = asOf && formatDuration((proxy.now() - asOf) / 1000) + " ago";
-  let text = "Recorded errors, such as a 500, also block retries. They are not loaded, because that scans the whole store.";
+  let text = "Recorded errors, such as a 500, also block retries. They are not loaded, because that may scan the whole store.";
   if (running) text = "Scanning for recorded errors: " + count(total(found)) + " found in " + plural(pages, "page") + " of keys so far.";
   else if (asOf) text = (error ? error + " " : "") + plural(n, "recorded error") + " as of " + new Date(asOf).toLocaleTimeString() + ". Newer ones need another scan.";
   else if (error) text = error + " The list of recorded errors is incomplete.";
