@@ -193,7 +193,8 @@ func (l *Ledger) decideInChain(
 		return StoreFailure(err), nil
 	}
 	// A new hop may have another Sender, because the redirect can change the host or set a cookie.
-	if parent.ReplayScope != (policy.ReplayScope{}) && !parent.inReplayScope(op.ReplayScope) {
+	bothHaveScope := parent.ReplayScope != policy.ReplayScope{} && op.ReplayScope != policy.ReplayScope{}
+	if bothHaveScope && parent.ReplayScope != op.ReplayScope {
 		if rej := l.requireChallenge(ctx, root, parent, otherCredentials); rej != nil {
 			return Decision{Rejection: rej}, nil
 		}
