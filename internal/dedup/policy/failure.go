@@ -10,6 +10,10 @@ import (
 	"idemproxy/internal/dedup/selector"
 )
 
+// MaxGuessedBody is the size, in bytes, of the largest body that is searched for an error on a
+// route without error_if, both before and after decompression.
+const MaxGuessedBody = 16 << 10
+
 // grpcServerErrors lists the gRPC codes that blame the server: UNKNOWN, DEADLINE_EXCEEDED,
 // INTERNAL, UNAVAILABLE, and DATA_LOSS.
 var grpcServerErrors = []string{"2", "4", "13", "14", "15"}
@@ -33,6 +37,13 @@ func (res Response) isGuessable() bool {
 		return true
 	}
 	return strings.Contains(res.Header.Get("Content-Type"), "json") && gzipSize(res.Body) <= MaxGuessedBody
+}
+
+// SeemsToReportError reports whether a response's body has a nonempty top-level member named error
+// or errors, as in JSON-RPC and GraphQL.
+func SeemsToReportError(header Header, body []byte) bool {
+	body = unambiguousJSON(decompress(header, body, MaxGuessedBody))
+	return ValueCondition{JSON: "/error"}.matchesJSON(body) || ValueCondition{JSON: "/errors"}.matchesJSON(body)
 }
 
 // isProtocolError reports whether the response is a server error of gRPC, JSON-RPC, or GraphQL.

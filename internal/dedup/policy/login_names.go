@@ -33,12 +33,15 @@ var (
 		"aspnetcore.cookies", "applicationcookie",
 	}
 	otherCookieParts = []string{
-		"csrf", "xsrf", "verificationtoken", // CSRF checks
-		"waf-token",                                                                          // firewalls
-		"ai_session", "rl_session", "sbjs_", "_hjsession", "_uetsid", "ttcsid", "optimizely", // analytics
-		"analytics", "ab.storage.", // analytics
-		"__stripe_", "intercom-", "fortertoken", // widgets
-		"expir", // the time at which a session ends
+		// CSRF checks and firewalls
+		"csrf", "xsrf", "verificationtoken", "waf-token",
+		// analytics
+		"ai_session", "rl_session", "sbjs_", "_hjsession", "_uetsid", "ttcsid", "optimizely",
+		"analytics", "ab.storage.",
+		// widgets
+		"__stripe_", "intercom-", "fortertoken",
+		// the time at which a session ends
+		"expir",
 	}
 )
 

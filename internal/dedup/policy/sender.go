@@ -87,6 +87,16 @@ func senderDigest(id driver.ID, values ...string) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
+// digestOf returns a digest of the values that are not nil, or 0 if there are none.
+func digestOf(values ...*string) (digest uint64) {
+	for _, v := range values {
+		if v != nil {
+			digest = 31*digest + senderDigest("", *v)
+		}
+	}
+	return digest
+}
+
 // siteName returns the host name that the client used, without www. It returns "" for an address,
 // which may be that of one instance.
 //
