@@ -19,7 +19,7 @@ function shape(name, attributes, text) {
 }
 
 // ceiling rounds n up to 1, 2, 5, 10, 20, 50 and so on, for readable axis labels.
-export function ceiling(n) {
+function ceiling(n) {
   const ten = 10 ** Math.floor(Math.log10(Math.max(1, n)));
   return [1, 2, 5, 10].map((f) => f * ten).find((v) => v >= n);
 }
