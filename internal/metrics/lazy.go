@@ -5,7 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// A lazy creates a metric when it is first needed. It is safe for concurrent use.
+// A lazy creates a metric when it is first needed. Unlike sync.OnceValue, it reports whether that
+// has happened, so that reading the totals creates no series. It is safe for concurrent use.
 type lazy[T any] struct {
 	get     func() T
 	created atomic.Bool

@@ -38,12 +38,12 @@ func (k Admin) Purge(ctx context.Context, f Filter, cursor string, limit int) (P
 	}
 }
 
-// purgePage removes the listed entries, which match f, and adds the ID of each entry that it deletes
-// to the removed map.
+// purgePage removes the listed entries, which match f, and adds the ID of each entry that it
+// deletes to the removed map.
 //
 // Most entries are deleted concurrently. Redirects are not, because their chains can overlap and
-// must be deleted in order. Neither are entries without data, which may be too large to be in memory
-// together.
+// must be deleted in order. Neither are entries whose data was too large to be listed, because they
+// may not fit in memory together.
 func (k Admin) purgePage(ctx context.Context, f Filter, entries []driver.Entry, removed map[driver.ID]bool) error {
 	var independent, others []driver.Entry
 	for _, e := range entries {
