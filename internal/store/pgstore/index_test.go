@@ -220,6 +220,20 @@ func TestIndexBuildYields(t *testing.T) {
 	testenv.Eventually(t, "the index", func() bool { return failurePages(t, s) == 1 })
 }
 
+// A script that waited for the build's lock would block every write behind it.
+func TestSchemaDoesNotWaitForIndexBuild(t *testing.T) {
+	t.Parallel()
+	server := startUnindexed(t)
+	s := open(t, server.URL(), "p:", nil)
+	endWrite := beginWrite(t, server)
+	defer endWrite()
+	advice(t, s)
+	awaitBuild(t, server)
+
+	server.Exec("SET lock_timeout = '100ms';" + pgstore.Schema("idemproxy.idempotency_keys"))
+	mustSwap(t, s, "id", free, newClaim())
+}
+
 // TestEmptiedIndexIsUsed covers a table whose unmarked rows have expired. Its index of failures is
 // then large and almost empty, and looks expensive to the planner.
 func TestEmptiedIndexIsUsed(t *testing.T) {

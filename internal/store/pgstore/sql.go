@@ -28,7 +28,10 @@ const createTable = `CREATE TABLE IF NOT EXISTS {table} (
   autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0,
   toast.autovacuum_vacuum_scale_factor = 0.01, toast.autovacuum_vacuum_threshold = 1000
 );
-CREATE INDEX IF NOT EXISTS {index} ON {table} (expires_at);
+-- Even with IF NOT EXISTS, CREATE INDEX would wait for a concurrent index build, and block all writes meanwhile.
+DO $$ BEGIN IF to_regclass('{schema}.{index}') IS NULL THEN
+  CREATE INDEX IF NOT EXISTS {index} ON {table} (expires_at);
+END IF; END $$;
 -- The next indexes are optional, and are created here only for an empty table. To add them to a table in
 -- use, run these statements one at a time, outside a transaction. Each DROP only cleans up a failed attempt.
 --   ` + dropIndex + `{unfinished};
@@ -41,7 +44,7 @@ DO $$ BEGIN IF NOT EXISTS (SELECT FROM {table}) THEN
 END IF; END $$;
 `
 
-// isSuccess is the mark of a success: a record that is settled, so its lease lasts until the row
+// isSuccess is the mark of a success: a record whose lease lasts until the row
 // expires. The mark needs no new column, which the database user might not be allowed to add.
 //
 // A writer that doesn't know the mark removes it, because every write of another outcome sets one
@@ -131,12 +134,12 @@ USING ROWS FROM (unnest($1), unnest($2), unnest($3)) AS op (id, old_state, old_t
 
 	// sqlList selects the rows in a range of IDs. Its parameters are the lower and upper bounds
 	// (both exclusive), the size above which a row's data is omitted, the maximum number of rows,
-	// whether to skip all records, whether to skip successes, and whether to use the partial indexes
-	// if they exist.
+	// whether to skip all records, whether to skip successes, and whether to use the partial
+	// indexes if they exist.
 	//
 	// Without the indexes, skipped rows count toward the maximum, or the search for a page could
-	// read the whole table. The last row of a full page is the next cursor, so it is always returned.
-	// Two more columns say whether a row is skipped, and whether it is that last row.
+	// read the whole table. The last row of a full page is the next cursor, so it is always
+	// returned. Two more columns say whether a row is skipped, and whether it is that last row.
 	sqlList = `SELECT ` + columns + `, CASE WHEN octet_length(data) <= $3 AND NOT skipped THEN data END, skipped, n = $4
 FROM (SELECT *, ($5 AND state = 3 OR $6 AND ` + isSuccess + `) AS skipped, row_number() OVER (ORDER BY id) AS n FROM (
   (SELECT * FROM {table} WHERE ` + usesIndexes + ` AND id > $1 AND id < $2 AND state <> 3 ORDER BY id LIMIT $4)
