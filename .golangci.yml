@@ -150,5 +150,5 @@ linters:
       - linters: [noctx]
         text: net\.Listen must not be called
       # Commands print their output.
-      - path: ^cmd/
+      - path: ^(cmd|examples/clients)/
         linters: [forbidigo]

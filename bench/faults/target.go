@@ -30,8 +30,9 @@ var publishedMisses = map[position]int{
 // cell.violation.
 const lossLimit = rate / 2
 
-// lossLimit returns the limit for f. A busy machine delays the rejections from which the proxy learns,
-// so with -short, a spike may lose half of the 60 operations that it would lose without a limit.
+// lossLimit returns the limit for f. A busy machine delays the rejections from which the proxy
+// learns, so with -short, a spike may lose half of the 60 operations that it would lose without a
+// limit.
 func (f fault) lossLimit(o options) int {
 	if f.spikes && o.short {
 		return 30

@@ -40,7 +40,8 @@ func (t Timing) plus(histogram prometheus.Observer) Timing {
 
 // Totals returns a snapshot of the counters.
 func (m *Metrics) Totals() Totals {
-	totals := Totals{Routes: map[string]Counts{}, Store: map[string]Timing{}, UnmatchedKeys: counterValue(m.UnmatchedKeys)}
+	totals := Totals{Routes: map[string]Counts{}, Store: map[string]Timing{}}
+	totals.UnmatchedKeys = counterValue(m.UnmatchedKeys)
 	for name, o := range m.operations.known {
 		totals.Store[name] = Timing{}.plus(o.latency)
 	}

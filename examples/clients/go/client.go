@@ -3,6 +3,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"fmt"
 	"log"
@@ -20,7 +21,7 @@ func main() {
 
 	client := &http.Client{Timeout: time.Second}
 	key := rand.Text() // save it with the payment
-	res, err := post(client, os.Args[1], key, []byte(`{"amount": 1999}`))
+	res, err := post(context.Background(), client, os.Args[1], key, []byte(`{"amount": 1999}`))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -30,10 +31,10 @@ func main() {
 
 // post sends one operation, and retries it with the same key. The caller must close the response
 // body.
-func post(client *http.Client, url, key string, body []byte) (*http.Response, error) {
+func post(ctx context.Context, client *http.Client, url, key string, body []byte) (*http.Response, error) {
 	deadline := time.Now().Add(2 * time.Minute)
 	for attempt := 0; ; attempt++ {
-		req, err := http.NewRequest(http.MethodPost, url, bytes.NewReader(body))
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
 		if err != nil {
 			return nil, err
 		}

@@ -70,7 +70,8 @@ func (k Admin) purgePage(ctx context.Context, f Filter, entries []driver.Entry, 
 const concurrentRemovals = 64
 
 // removeAll deletes the entries that have not changed, and adds their IDs to the removed map. After
-// an error, it starts no more deletions, but lets the running ones finish, so that they are counted.
+// an error, it starts no more deletions, but lets the running ones finish, so that they are
+// counted.
 func (k Admin) removeAll(ctx context.Context, entries []driver.Entry, removed map[driver.ID]bool) error {
 	var mu sync.Mutex
 	var deleted []driver.Entry

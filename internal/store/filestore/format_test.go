@@ -6,7 +6,8 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// A version that doesn't know the mark copies it, as a lease, into the entry that replaces a success.
+// A version that doesn't know the mark copies it, as a lease, into the entry that replaces a
+// success.
 func TestCopiedMarkIsVoid(t *testing.T) {
 	marked := encode(7, "id", driver.Stored{State: driver.Recorded, Succeeded: true})
 	old, err := decode(7, marked)

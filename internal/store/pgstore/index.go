@@ -19,7 +19,8 @@ const missingIndex = "the PostgreSQL table lacks an index, so listing failed key
 	"The proxy adds the index if auto_migrate is on and its user owns the table; " +
 	"otherwise, `idemproxy schema postgres` shows how to add it without blocking requests"
 
-// The longest pause before an attempt to build the indexes doubles from the first value to the last.
+// The longest pause before an attempt to build the indexes doubles from the first value to the
+// last.
 const (
 	firstBuildPause = time.Second
 	lastBuildPause  = time.Hour
@@ -63,7 +64,8 @@ func (s *Store) indexLoop() {
 	}
 }
 
-// addIndexes builds the partial indexes that are missing, or that an interrupted build left invalid.
+// addIndexes builds the partial indexes that are missing, or that an interrupted build left
+// invalid.
 func (s *Store) addIndexes() error {
 	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
 	defer cancel()

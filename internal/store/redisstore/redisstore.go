@@ -59,8 +59,9 @@ func Open(c Config, keyPrefix string, timeout time.Duration) (*Store, error) {
 	s := &Store{
 		swap: newScript(luaSwap), get: newScript(luaGet),
 		keyPrefix: keyPrefix, indexKey: keyPrefix + string(indexID), timeout: batch.Timeout{Duration: timeout},
-		waitReplicas: *cmp.Or(c.WaitReplicas, new(0)), semisync: c.WaitReplicas == nil, requireNoeviction: c.RequireNoeviction,
-		declaredNoeviction: c.EvictionPolicy == noeviction, observed: observations{masters: map[string]masterInfo{}},
+		waitReplicas: *cmp.Or(c.WaitReplicas, new(0)), semisync: c.WaitReplicas == nil,
+		requireNoeviction: c.RequireNoeviction, declaredNoeviction: c.EvictionPolicy == noeviction,
+		observed: observations{masters: map[string]masterInfo{}},
 	}
 	s.discoveryTimeout = 2 * timeout
 	if len(c.Addresses) > 1 && c.MasterName == "" {

@@ -63,7 +63,8 @@ func (s *Store) tryReplicas(id driver.ID) {
 		q := &replicaQuery{id: id, replicas: replicas}
 		s.sendQueries(ctx, q)
 		reply, err := q.reply()
-		return semisync.Answer{Replicas: reply.replicas, Refused: reply.refusal != nil || errors.Is(err, redis.ErrClosed)}
+		refused := reply.refusal != nil || errors.Is(err, redis.ErrClosed)
+		return semisync.Answer{Replicas: reply.replicas, Refused: refused}
 	})
 }
 

@@ -127,8 +127,8 @@ func RandomBody(execution, size int) []byte {
 // Unique returns prefix with a random suffix.
 func Unique(prefix string) string { return fmt.Sprintf("%s-%016x", prefix, rand.Uint64()) }
 
-// NewKey returns a random UUID, as SDKs send it. For a key that the proxy takes to be guessable, use
-// [Unique].
+// NewKey returns a random UUID, as SDKs send it. For a key that the proxy takes to be guessable,
+// use [Unique].
 func NewKey() string {
 	return fmt.Sprintf("%08x-%04x-4000-8000-%012x", rand.Uint32(), rand.IntN(1<<16), rand.Int64N(1<<48))
 }
