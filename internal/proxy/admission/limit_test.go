@@ -8,7 +8,7 @@ import (
 	"idemproxy/internal/server/backlog"
 )
 
-// A visitor can make up the start of X-Forwarded-For and its port, but not the last hop or the peer.
+// A visitor can make up the start of X-Forwarded-For and its port, but not the last hop or peer.
 func TestSource(t *testing.T) {
 	r := httptest.NewRequest("POST", "http://shop.example/orders/1?x=y", nil)
 	r.RemoteAddr = "[2001:db8::1]:4711"

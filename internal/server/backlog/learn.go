@@ -11,8 +11,10 @@ import "time"
 //     window is not full.
 //  4. A rejection at the same level confirms the limit, and prolongs the next hold. One below the
 //     limit or far above the level is a miss. Several misses show another cause, and end the limit.
-//     So does a window that lets nothing through.
 //  5. If the rejected requests have a client, a host, or a path in common, only such requests wait.
+//  6. A limit does harm if its window lets nothing through, or is mostly taken by requests that
+//     fail or are far slower than usual. It then ends, and stays away. That happens if a service
+//     calls itself through the proxy, because the calls wait behind the requests that make them.
 //
 // These alternatives delayed healthy traffic: halving the window after each failure, following the
 // latency, counting 500s, and restoring a limit that has ended while most requests are rejected.
@@ -37,7 +39,7 @@ const (
 	// a third of the level. With smaller steps, such a service would use up its misses.
 	spread = 4
 
-	// firstHold is the price of a false alarm in delay. A shorter one costs a spike more rejections.
+	// firstHold is the price of a false alarm in delay. A shorter one costs more rejections.
 	firstHold = 500 * time.Millisecond
 	// holdFactor prolongs the hold after each confirmation, so that a long spike costs only three.
 	holdFactor = 4
@@ -62,23 +64,39 @@ const (
 	// otherwise fill the window with hung requests, and keep confirming it. A shorter time would
 	// give up on a service whose requests take a few seconds.
 	stallTime = 8 * time.Second
-	// truceTime is how long rejections are ignored after a false alarm. It lets the queue drain, and
-	// shows the usual concurrency.
+	// truceTime is how long rejections are ignored after a false alarm. It lets the queue drain,
+	// and shows the usual concurrency.
 	truceTime = 8 * time.Second
+
+	// slowFactor is how far a request's pace must exceed the usual one to count as harm. The
+	// service's own queue hardly changes the pace. A larger factor overlooks a service whose calls
+	// to itself time out after a second, and that then succeeds without them.
+	slowFactor = 2
+	// minSlowTime keeps a spike on an ordinary endpoint from counting as harm only because the
+	// usual requests are much quicker.
+	minSlowTime = time.Second
+	// harmTime is how long most of the window must be wasted. It is also the most that one request
+	// counts, so that a few hung ones don't end a useful limit. A longer time delays the recovery.
+	harmTime = 2 * time.Second
+	// harmTruceTime is how long rejections are ignored after harm. Each new attempt stops the
+	// service for several seconds, which must be a small part of a long overload.
+	harmTruceTime = time.Minute
 )
 
 // A learner holds a Limiter's evidence.
 type learner struct {
-	usual   float64 // the average concurrency at which requests were served without a limit
-	samples int
+	usual     float64 // the average concurrency at which requests were served without a limit
+	usualPace float64 // the average pace of those requests
+	samples   int
 
 	scope          scope
 	level          int
 	hold           time.Duration
 	holdEnd        time.Time
 	misses         int
-	sinceRejection int         // requests that have been sent since the latest rejection
-	timer          *time.Timer // of the window's next step
+	harm           time.Duration // the time in the window that was wasted, less the time that was well used
+	sinceRejection int           // requests that have been sent since the latest rejection
+	timer          *time.Timer   // of the window's next step
 
 	pairEnd    time.Time // until then, a second rejection sets a limit
 	truceEnd   time.Time
@@ -88,11 +106,19 @@ type learner struct {
 
 // learn notes the result of a request that has been sent.
 func (l *Limiter) learn(s *Slot, r Result) {
+	took := time.Since(s.sent)
+	isQuickRejection := r == Rejected && took <= maxRejectionTime
+	if r != NotSent && !isQuickRejection {
+		l.weighHarm(s, r)
+	}
 	if r == Served && !s.limited {
 		l.samples = min(l.samples+1, usualSamples+2*s.others)
 		l.usual += (float64(s.others) - l.usual) / float64(l.samples)
+		if l.limit.Size == 0 { // a limit can also slow the requests that were sent before it
+			l.usualPace += (s.pace() - l.usualPace) / float64(l.samples)
+		}
 	}
-	if r != Rejected || time.Since(s.sent) > maxRejectionTime || time.Now().Before(l.truceEnd) {
+	if !isQuickRejection || time.Now().Before(l.truceEnd) {
 		return
 	}
 
@@ -102,6 +128,28 @@ func (l *Limiter) learn(s *Slot, r Result) {
 		l.reviseLimit(s)
 	}
 	l.sinceRejection = 0
+}
+
+// pace returns the request's duration in seconds, divided by its concurrency. A busy service is
+// slower for each request, but keeps its pace, because it completes as many in a second.
+func (s *Slot) pace() float64 { return time.Since(s.sent).Seconds() / float64(s.others+1) }
+
+// weighHarm ends the limit if failed or slow requests have taken most of its window.
+func (l *Limiter) weighHarm(s *Slot, r Result) {
+	if l.limit.Size == 0 || time.Now().Before(l.truceEnd) || !l.scope.has(s.traits) {
+		return
+	}
+
+	took := time.Since(s.sent)
+	isSlow := took > minSlowTime && l.usualPace > 0 && s.pace() > slowFactor*l.usualPace
+	if r == Served && !isSlow {
+		l.harm = max(0, l.harm-took)
+		return
+	}
+	l.harm += min(took, harmTime)
+	if l.harm > harmTime*time.Duration(l.limit.Size)/2 {
+		l.giveUp(harmTruceTime)
+	}
 }
 
 // floor returns the lowest limit, which is the usual concurrency rounded up. Rounding up to 2 can
@@ -166,7 +214,7 @@ func (l *Limiter) miss(n int) {
 	l.misses++
 	switch {
 	case l.misses >= maxMisses:
-		l.giveUp()
+		l.giveUp(truceTime)
 	case n >= l.limit.Size:
 		l.setLevel(n)
 	default:
@@ -179,8 +227,8 @@ func (l *Limiter) miss(n int) {
 
 // giveUp begins a truce. The window still opens step by step, because the waiting keys could
 // overrun the service.
-func (l *Limiter) giveUp() {
-	l.truceEnd = time.Now().Add(truceTime)
+func (l *Limiter) giveUp(truce time.Duration) {
+	l.truceEnd = time.Now().Add(truce)
 	l.hold = 0
 	l.schedule(0, l.open)
 }
@@ -210,11 +258,12 @@ func (l *Limiter) open() {
 			l.remembered = l.limit.Size
 			l.memoryEnd = time.Now().Add(memoryTime)
 		}
+		l.harm = 0
 		l.setLimit(0)
 	case len(l.queue.waiting) == 0: // no request would test a wider window
 		l.schedule(openingTime, l.open)
 	case l.hold >= stallTime && l.sinceRejection == 0:
-		l.giveUp()
+		l.giveUp(harmTruceTime)
 	default:
 		w.size++
 		l.schedule(openingTime/time.Duration(w.size-l.limit.Size), l.open)

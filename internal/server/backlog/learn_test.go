@@ -49,7 +49,7 @@ func (l *learning) setRunning(n int) {
 	}
 	for l.sent > n {
 		i := slices.IndexFunc(l.slots, func(s *Slot) bool { return !s.sent.IsZero() })
-		l.slots[i].End(Failed)
+		l.slots[i].End(NotSent)
 		l.slots = slices.Delete(l.slots, i, i+1)
 	}
 }

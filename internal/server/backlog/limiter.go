@@ -58,7 +58,11 @@ type Slot struct {
 func (l *Limiter) Join(d *Delay, source Source) (_ *Slot, deadline time.Time) {
 	q := l.queue
 	deadline = d.enqueue(q)
-	s := &Slot{Turn: Turn{queue: q, since: d.since, begun: make(chan struct{})}, limiter: l, traits: source.traits(l.seed)}
+	s := &Slot{
+		Turn:    Turn{queue: q, since: d.since, begun: make(chan struct{})},
+		limiter: l,
+		traits:  source.traits(l.seed),
+	}
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
