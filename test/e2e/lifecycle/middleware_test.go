@@ -13,7 +13,7 @@ import (
 // startLike starts a proxy with a file of configs/like.
 func startLike(t *testing.T, file string, up *harness.Upstream) *harness.Proxy {
 	t.Helper()
-	return harness.StartFile(t, "configs/like/"+file, up, "REDIS_URL="+harness.SharedRedis(t).URL, "IDEMPROXY_STORE_KEY_PREFIX="+harness.NewKey()+":")
+	return harness.StartFile(t, file, up, "REDIS_URL="+harness.SharedRedis(t).URL, "IDEMPROXY_STORE_KEY_PREFIX="+harness.NewKey()+":")
 }
 
 // wantReplay sends r and checks that the response is a replay of the first response, marked with
@@ -43,7 +43,7 @@ func wantReleasedBy(t *testing.T, p *harness.Proxy, up *harness.Upstream, r harn
 func TestExpressConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startLike(t, "express.yaml", up)
+	p := startLike(t, "configs/like/express.yaml", up)
 	const asJSON = "Content-Type: application/json"
 	order := harness.Request{Target: "/orders", Key: harness.NewKey(), Body: `{"tea":1,"cups":2}`, Header: []string{asJSON}}
 	first := p.SendAndReplay(t, order, 201)
@@ -67,7 +67,7 @@ func TestLaravelConfig(t *testing.T) {
 		w.Header().Set("Set-Cookie", "session=1")
 		harness.Created(w, r)
 	})
-	p := startLike(t, "laravel.yaml", up)
+	p := startLike(t, "configs/like/laravel.yaml", up)
 	const replayHeader = "Idempotency-Replayed"
 	pay := harness.Request{Target: "/api/payments", Key: harness.NewKey(), Body: `{"amount":1,"to":"x"}`, Header: []string{"Content-Type: application/json", "Authorization: Bearer 1|token-of-ann"}}
 	first := p.Send(t, pay).WantFresh(t, 201)
@@ -105,7 +105,7 @@ func TestLaravelConfig(t *testing.T) {
 func TestDotNetConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startLike(t, "dotnet.yaml", up)
+	p := startLike(t, "configs/like/dotnet.yaml", up)
 	k := harness.NewKey()
 	for _, method := range []string{"POST", "PATCH"} {
 		p.SendAndReplay(t, harness.Request{Method: method, Target: "/api/orders", Header: []string{"IdempotencyKey: " + method + k}, Body: "x"}, 201)
@@ -120,7 +120,7 @@ func TestDotNetConfig(t *testing.T) {
 func TestKongConfig(t *testing.T) {
 	t.Parallel()
 	up := harness.NewUpstream(t, harness.Created)
-	p := startLike(t, "kong.yaml", up)
+	p := startLike(t, "configs/like/kong.yaml", up)
 	k := "X-Idempotency-Key: " + harness.NewKey()
 	for _, header := range [][]string{{k}, {k, "X-Consumer-ID: consumer-of-ann"}, {k, "X-Consumer-ID: consumer-of-bob"}} {
 		p.SendAndReplay(t, harness.Request{Target: "/orders", Header: header, Body: "x"}, 201)
