@@ -1,8 +1,10 @@
 package admission
 
 import (
+	"context"
 	"net/http/httptest"
 	"testing"
+	"time"
 
 	"idemproxy/internal/dedup/policy"
 	"idemproxy/internal/server/backlog"
@@ -23,5 +25,40 @@ func TestSource(t *testing.T) {
 	}
 	if got := w.source(); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestDisconnectLetsNewestRequestGoFirst(t *testing.T) {
+	for _, disconnects := range []bool{false, true} {
+		run(t, func(f *fixture) {
+			join := func(ctx context.Context) *Waits {
+				w := &Waits{controller: f.Controller, request: post("").WithContext(ctx)}
+				w.joinLimiter()
+				return w
+			}
+			running := join(f.t.Context())
+			running.limitSlot.Send()
+			for range 2 {
+				w := join(f.t.Context())
+				w.limitSlot.Send()
+				w.leaveBacklog(backlog.Rejected)
+			}
+
+			ctx, disconnect := context.WithCancel(f.t.Context())
+			defer disconnect()
+			oldest, next, newest := join(ctx), join(f.t.Context()), join(f.t.Context())
+			if disconnects {
+				disconnect()
+			}
+			oldest.CancelTurn()
+			running.leaveBacklog(backlog.Served)
+			if next.exceedsLimit() != disconnects || newest.exceedsLimit() == disconnects {
+				t.Errorf("disconnects = %v: the wrong request has the slot", disconnects)
+			}
+
+			next.CancelTurn()
+			newest.CancelTurn()
+			time.Sleep(time.Minute) // for the remaining timers
+		})
 	}
 }

@@ -1,6 +1,8 @@
 package backlog
 
 import (
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -43,6 +45,7 @@ func (s *site) call(timeout time.Duration, handler func() Result) Result {
 		r = handler()
 	case <-time.After(time.Until(deadline)):
 	case <-time.After(timeout):
+		slot.Abandon()
 	}
 	slot.End(r)
 	return r
@@ -151,5 +154,78 @@ func TestSomeFailuresKeepLimit(t *testing.T) {
 	})
 	if lost := started.Load() - accepted.Load(); lost > 25 {
 		t.Errorf("lost %d of %d requests, want at most 25", lost, started.Load())
+	}
+}
+
+// The service can complete 20 requests a second, and is overloaded for 30 s.
+func TestImpatientClientsAreServed(t *testing.T) {
+	for name, timeout := range map[string]func(*rand.Rand) time.Duration{
+		"equal":   func(*rand.Rand) time.Duration { return 3 * sec },
+		"varying": func(r *rand.Rand) time.Duration { return 2*sec + time.Duration(r.IntN(2000))*ms },
+		"one in ten is patient": func(r *rand.Rand) time.Duration {
+			if r.IntN(10) == 0 {
+				return time.Minute
+			}
+			return 3 * sec
+		},
+	} {
+		for _, rate := range []int{25, 40, 100} {
+			var inTime, late atomic.Int64
+			runSite(t, 4, func(s *site) {
+				handler := s.pooled(serveIn(200 * ms))
+				var seed atomic.Uint64
+				s.load(5, 3*sec, new(tally).client(s, time.Minute, handler))
+				s.load(rate, 30*sec, func() {
+					began := time.Now()
+					patience := timeout(rand.New(rand.NewPCG(seed.Add(1), 1)))
+					switch r := s.call(patience, handler); {
+					case r != Served:
+					case time.Since(began) > patience:
+						late.Add(1)
+					default:
+						inTime.Add(1)
+					}
+				})
+			})
+			if inTime.Load() < 500 || late.Load() > 60 {
+				t.Errorf("%s at %d a second: served %d in time and %d too late, want 500 or more and 60 or fewer",
+					name, rate, inTime.Load(), late.Load())
+			}
+		}
+	}
+}
+
+func TestOrderIsReversedOnlyWhileOldestClientsLeave(t *testing.T) {
+	for name, c := range map[string]struct {
+		leaves       int
+		disconnects  bool
+		after        time.Duration
+		oldestIsNext bool
+	}{
+		"the oldest disconnects": {disconnects: true, after: sec},
+		"that was long ago":      {disconnects: true, after: 3 * sec, oldestIsNext: true},
+		"another disconnects":    {leaves: 1, disconnects: true, oldestIsNext: true},
+		"the oldest is rejected": {oldestIsNext: true},
+	} {
+		learn(t, func(l *learning) {
+			l.setRunning(1)
+			l.scope = scope{first: l.slots[0].traits}
+			l.setLimit(1)
+			defer l.setLimit(0)
+			l.queue(4)
+			waiting := l.slots[1:]
+			if c.disconnects {
+				waiting[c.leaves].Abandon()
+			}
+			waiting[c.leaves].End(NotSent)
+			l.slots = slices.Delete(l.slots, 1+c.leaves, 2+c.leaves)
+
+			time.Sleep(c.after)
+			l.setRunning(0)
+			oldest, newest := l.slots[0].HasBegun(), l.slots[2].HasBegun()
+			if oldest != c.oldestIsNext || newest == oldest {
+				t.Errorf("%s: the oldest has a turn: %v; the newest: %v", name, oldest, newest)
+			}
+		})
 	}
 }

@@ -89,6 +89,24 @@ func (s *Slot) Send() {
 	l.sinceRejection++
 }
 
+// newestFirstTime must outlast the gaps between the timeouts of a small, overloaded service's
+// clients. It is also how long a patient client is passed over once it has waited longest.
+const newestFirstTime = 2 * time.Second
+
+// Abandon notes that the request's client has disconnected. The caller must still call End.
+//
+// If the request has waited longest, the queue is longer than its clients' patience, and the next
+// in line would be forwarded just before they leave too. The newest requests then go first for a
+// while. A client that leaves from the middle of the queue shows nothing about those ahead of it.
+func (s *Slot) Abandon() {
+	q := s.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if s.window == nil && q.waiting[0] == &s.Turn {
+		q.newestFirstEnd = time.Now().Add(newestFirstTime)
+	}
+}
+
 // End ends the request's turn, or gives up its position.
 func (s *Slot) End(r Result) {
 	l := s.limiter
