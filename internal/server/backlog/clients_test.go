@@ -157,6 +157,21 @@ func TestSomeFailuresKeepLimit(t *testing.T) {
 	}
 }
 
+func TestSpikeOnSlowEndpointKeepsLimit(t *testing.T) {
+	var lost atomic.Int64
+	runSite(t, 8, func(s *site) {
+		s.load(5, 10*sec, new(tally).client(s, time.Minute, s.pooled(serveIn(20*ms))))
+		s.load(20, 3*sec, func() {
+			if s.call(10*sec, s.pooled(serveIn(3*sec))) == Rejected {
+				lost.Add(1)
+			}
+		})
+	})
+	if got := lost.Load(); got > 6 {
+		t.Errorf("lost %d of 60 requests, want at most 6", got)
+	}
+}
+
 // The service can complete 20 requests a second, and is overloaded for 30 s.
 func TestImpatientClientsAreServed(t *testing.T) {
 	for name, timeout := range map[string]func(*rand.Rand) time.Duration{

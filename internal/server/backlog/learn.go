@@ -1,6 +1,9 @@
 package backlog
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // A full queue rejects quickly, and always at about the same concurrency, which is called its
 // level. Each rejection can cost an operation, so a Limiter tries to need few of them:
@@ -72,9 +75,11 @@ const (
 	// service's own queue hardly changes the pace. A larger factor overlooks a service whose calls
 	// to itself time out after a second, and that then succeeds without them.
 	slowFactor = 2
-	// minSlowTime keeps a spike on an ordinary endpoint from counting as harm only because the
-	// usual requests are much quicker.
+	// minSlowTime keeps an ordinary request from counting as slow only because the usual ones are
+	// much quicker.
 	minSlowTime = time.Second
+	// minHarmfulWait is the shortest wait that can explain most of minSlowTime.
+	minHarmfulWait = minSlowTime / 2
 	// harmTime is how long most of the window must be wasted. It is also the most that one request
 	// counts, so that a few hung ones don't end a useful limit. A longer time delays the recovery.
 	harmTime = 2 * time.Second
@@ -94,7 +99,8 @@ type learner struct {
 	hold           time.Duration
 	holdEnd        time.Time
 	misses         int
-	harm           time.Duration // the time in the window that was wasted, less the time that was well used
+	harm           time.Duration // wasted time in the window, less the time that was well used
+	lastWaiter     time.Time     // the latest arrival of a request that has waited and ended
 	sinceRejection int           // requests that have been sent since the latest rejection
 	timer          *time.Timer   // of the window's next step
 
@@ -134,6 +140,14 @@ func (l *Limiter) learn(s *Slot, r Result) {
 // slower for each request, but keeps its pace, because it completes as many in a second.
 func (s *Slot) pace() float64 { return time.Since(s.sent).Seconds() / float64(s.others+1) }
 
+// noteWait notes the wait of a request that has ended, whether or not it was sent.
+func (l *Limiter) noteWait(s *Slot) {
+	waited := cmp.Or(s.sent, time.Now()).Sub(s.since)
+	if waited >= minHarmfulWait && s.since.After(l.lastWaiter) {
+		l.lastWaiter = s.since
+	}
+}
+
 // weighHarm ends the limit if failed or slow requests have taken most of its window.
 func (l *Limiter) weighHarm(s *Slot, r Result) {
 	if l.limit.Size == 0 || time.Now().Before(l.truceEnd) || !l.scope.has(s.traits) {
@@ -142,7 +156,10 @@ func (l *Limiter) weighHarm(s *Slot, r Result) {
 
 	took := time.Since(s.sent)
 	isSlow := took > minSlowTime && l.usualPace > 0 && s.pace() > slowFactor*l.usualPace
-	if r == Served && !isSlow {
+	// A spike on a slow endpoint is slow too. The limit is the likely cause only if another request
+	// has arrived, waited, and ended in the meantime, as a call from this one would.
+	isHeldUp := isSlow && l.lastWaiter.After(s.sent)
+	if r == Served && !isHeldUp {
 		l.harm = max(0, l.harm-took)
 		return
 	}

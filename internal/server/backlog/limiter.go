@@ -116,6 +116,9 @@ func (s *Slot) End(r Result) {
 		l.sent--
 		l.learn(s, r)
 	}
+	if r != Rejected { // a test for more capacity ends early in any spike
+		l.noteWait(s)
+	}
 	l.queue.end(&s.Turn, r)
 }
 
