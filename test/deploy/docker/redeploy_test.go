@@ -107,8 +107,12 @@ func TestRedeployFailsSafely(t *testing.T) {
 	})
 	t.Run("slow request on one proxy", p.testRedeployWithSlowRequest)
 	t.Run("script is killed", p.testRedeployKilled)
+	t.Run("new proxy can't reach the store", func(t *testing.T) {
+		defer p.edit(t, "compose.yaml", "redis:6379", "redis:1")()
+		p.wantRejected(t, p.redeploy("idemproxy"), "idemproxy", "the store failed")
+	})
 	t.Run("new proxy is never ready", func(t *testing.T) {
-		undo := p.edit(t, "compose.yaml", "redis:6379", "redis:1")
+		undo := p.edit(t, "compose.yaml", "IDEMPROXY_SERVER_DRAIN_DELAY: 5s", "IDEMPROXY_SERVER_LISTEN: 192.0.2.1:8080") // not its address
 		p.wantRejected(t, p.redeploy("idemproxy", "idemproxy-2"), "idemproxy-2", "did not become ready")
 		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other instance")
 		undo()
