@@ -18,7 +18,8 @@ func (p *Proxy) reportLimit(old, current backlog.Limit) {
 		p.options.Log.Warn("learned limit applies", zap.Int("limit", current.Size),
 			zap.String("hint", "the upstream rejected concurrent requests, so further new keys wait; set upstream.capacity to avoid those rejections"))
 	case current.Size == 0:
-		p.options.Log.Info("learned limit ended", zap.Int("limit", old.Size), zap.Duration("lasted", time.Since(old.Since)))
+		lasted := time.Since(old.Since)
+		p.options.Log.Info("learned limit ended", zap.Int("limit", old.Size), zap.Duration("lasted", lasted))
 	}
 }
 
