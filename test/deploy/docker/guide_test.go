@@ -220,7 +220,8 @@ func TestGuardedCopyHasOnlyItsOwnAlias(t *testing.T) {
 
 func pointNginxAtProxy(t *testing.T, p *project) {
 	p.merge(t, "services: {nginx: {"+find(t, read(t, root+"/docs/"+string(guide)), `networks: \[default, idemproxy-http]`)+"}}")
-	p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(guide.block(t, "resolver"), "$", "$$"))
+	host := find(t, read(t, root+"/docs/"+string(guide)), `proxy_set_header Host \$host;`)
+	p.edit(t, "nginx.conf", "proxy_pass [^;]*;", strings.ReplaceAll(host+guide.block(t, "resolver"), "$", "$$"))
 }
 
 func pointNginxAtEntry(t *testing.T, p *project) {
