@@ -112,7 +112,7 @@ func TestRedeployFailsSafely(t *testing.T) {
 		p.wantRejected(t, p.redeploy("idemproxy"), "idemproxy", "the store failed")
 	})
 	t.Run("new proxy is never ready", func(t *testing.T) {
-		undo := p.edit(t, "compose.yaml", "IDEMPROXY_SERVER_DRAIN_DELAY: 5s", "IDEMPROXY_SERVER_LISTEN: 192.0.2.1:8080") // not its address
+		undo := p.edit(t, "compose.yaml", "pull_policy: never", "command: [serve, --admin-listen=:9099]\n  $0") // hides it from health checks
 		p.wantRejected(t, p.redeploy("idemproxy", "idemproxy-2"), "idemproxy-2", "did not become ready")
 		p.wantRejected(t, p.redeploy("idemproxy-2"), "idemproxy-2", "no other instance")
 		undo()
