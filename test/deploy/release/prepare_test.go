@@ -46,7 +46,7 @@ func TestFirstReleasePrintsRemainingSteps(t *testing.T) {
 func TestReleaseNotesAreNewestEntry(t *testing.T) {
 	dir := checkout(t)
 	const entry = `See the\n[guide](README.md#try-it) and [Go](https://go.dev).\n\n- One\n  item.\n- Another.\n\n`
-	output(t, dir, `perl -0777 -i -pe 's{## Unreleased\n\n\K}{`+entry+`}' CHANGELOG.md; `+commit+"; "+prepare+"1.100.0-rc.1")
+	output(t, dir, `perl -0777 -i -pe 's{## Unreleased\n\n\K.*?(?=^## )}{`+entry+`}ms' CHANGELOG.md; `+commit+"; "+prepare+"1.100.0-rc.1")
 	want := "See the [guide](https://example.com/v1/README.md#try-it) and [Go](https://go.dev).\n\n- One item.\n- Another."
 	if got := output(t, dir, "scripts/release-notes.sh https://example.com/v1"); got != want {
 		t.Errorf("got notes\n%s\nwant\n%s", got, want)
