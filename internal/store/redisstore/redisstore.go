@@ -126,6 +126,7 @@ func (s *Store) swapOnce(
 		}
 	}
 
+	began := time.Now()
 	reply, err := s.run(ctx, swap)
 	if err != nil {
 		return found, false, err
@@ -133,7 +134,7 @@ func (s *Store) swapOnce(
 	if reply != int64(1) {
 		return s.conflict(ctx, id, expected, next, reply)
 	}
-	err = s.confirm(ctx, id, expected, next) // confirm even if an earlier attempt made the change
+	err = s.confirm(ctx, id, expected, next, began) // confirm even if an earlier attempt made the change
 	return found, err == nil, err
 }
 
@@ -153,7 +154,7 @@ func (s *Store) conflict(
 		// The conflicting entry has expired since the script ran. The ID is now free, so try again.
 		return s.swapOnce(ctx, id, expected, next)
 	case isRelease(expected, next):
-		return found, false, s.confirm(ctx, id, expected, next)
+		return found, false, s.confirm(ctx, id, expected, next, time.Now())
 	}
 	return found, false, nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"idemproxy/internal/store/driver"
 )
@@ -54,9 +55,11 @@ func (s *Store) probeReplicas(ctx context.Context, id driver.ID) (driver.Entry, 
 }
 
 // confirm checks that Redis will not lose a change that was just written.
-func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry) error {
+func (s *Store) confirm(
+	ctx context.Context, id driver.ID, expected driver.Version, next driver.Entry, began time.Time,
+) error {
 	if isNewClaim(expected, next) {
-		return s.confirmClaim(ctx, id, expected, next)
+		return s.confirmClaim(ctx, id, expected, next, began)
 	}
 	if s.waitReplicas == 0 || !mustReplicate(id, expected, next) {
 		return nil
@@ -71,8 +74,10 @@ func (s *Store) confirm(ctx context.Context, id driver.ID, expected driver.Versi
 // confirmClaim checks that a new claim is stored on a safely configured master and on enough
 // replicas. If either check fails, confirmClaim rolls back the claim and returns an error. The
 // error wraps driver.ErrNotApplied only if the claim can't come back.
-func (s *Store) confirmClaim(ctx context.Context, id driver.ID, expected driver.Version, claim driver.Entry) error {
-	err := s.verifyMaster(ctx, id)
+func (s *Store) confirmClaim(
+	ctx context.Context, id driver.ID, expected driver.Version, claim driver.Entry, began time.Time,
+) error {
+	err := s.verifyMaster(ctx, id, began)
 	if claim.BestEffort && errors.Is(err, driver.ErrUnsafe) {
 		err = nil
 	}

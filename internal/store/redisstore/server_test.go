@@ -155,3 +155,26 @@ func TestForbiddenCommands(t *testing.T) {
 	mustSwap(t, s, id, c.Version(), newRecord("response"))
 	wantReplay(t, s, id, "response")
 }
+
+// The claim has time for a new connection's handshake and for its own write, but not for INFO.
+func TestSlowClaimDoesNotWaitForRecheck(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartRedis(t)
+	shim := testenv.StartShim(t, server.Addr())
+	c := configFor(shim.Addr())
+	c.RequireNoeviction = true
+	c.ConnectTimeout = longTimeout
+	s := open(t, c, prefix, 8*time.Second)
+	must(t, tryClaim(t.Context(), s))
+
+	server.Do("client", "kill", "type", "normal")
+	shim.DelayReplies(2800 * time.Millisecond)
+	defer shim.DelayReplies(0)
+	testenv.Eventually(t, "a claim", func() bool {
+		err := tryClaim(t.Context(), s)
+		if err != nil && strings.Contains(err.Error(), "maxmemory-policy") {
+			t.Fatalf("the claim waited for the check: %v", err)
+		}
+		return err == nil
+	})
+}
