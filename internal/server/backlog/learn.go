@@ -247,6 +247,7 @@ func (l *Limiter) miss(n int) {
 func (l *Limiter) giveUp(truce time.Duration) {
 	l.truceEnd = time.Now().Add(truce)
 	l.hold = 0
+	l.queue.window.size = max(l.queue.window.size, l.limit.Size) // ends a rest
 	l.schedule(0, l.open)
 }
 
