@@ -35,7 +35,7 @@ func newEditor(l *lab, size int) (*editor, error) {
 	if e.instance, err = l.serve(l.upstream(created), store, e.next("")); err != nil {
 		return nil, err
 	}
-	return e, l.settle()
+	return e, l.awaitIdle()
 }
 
 // next returns routes in which one path differs from the previous result's.
@@ -63,7 +63,7 @@ func (e *editor) save(routes, event string) error {
 	if !strings.Contains(e.Log.String()[start:], event) {
 		return e.WithLog(fmt.Errorf("%q was not logged", event))
 	}
-	return e.lab.settle()
+	return e.lab.awaitIdle()
 }
 
 func (e *editor) edit() error { return e.save(e.next(""), "configuration reloaded") }
@@ -73,7 +73,7 @@ func (e *editor) restart() error {
 	if err := e.start(); err != nil {
 		return err
 	}
-	return e.lab.settle()
+	return e.lab.awaitIdle()
 }
 
 // afterEdits compares a call of do after many edits with one before them.
@@ -90,7 +90,7 @@ func (e *editor) afterEdits(do func() error) (result, error) {
 		if _, err := e.call(http.StatusOK, "POST", "/reload"); err != nil {
 			return result{}, err
 		}
-		if err := e.lab.settle(); err != nil {
+		if err := e.lab.awaitIdle(); err != nil {
 			return result{}, err
 		}
 	}
@@ -132,8 +132,8 @@ func rejectedReload(l *lab, size int) (result, error) {
 	return cpuResult(rejected, accepted), err
 }
 
-// settle waits until the lab's processes have finished their background work.
-func (l *lab) settle() error {
+// awaitIdle waits until the lab's processes have finished their background work.
+func (l *lab) awaitIdle() error {
 	const interval = 250 * time.Millisecond
 	for deadline := time.Now().Add(10 * time.Minute); time.Now().Before(deadline); {
 		used, err := l.cpu(1, func() error {

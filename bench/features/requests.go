@@ -146,7 +146,7 @@ func largeReplay(l *lab, kB int) (result, error) {
 	})
 }
 
-// inRequest measures settings that parse the request.
+// inRequest measures the cost of route settings that make the proxy parse the request.
 func inRequest(f format, settings string) func(*lab, int) (result, error) {
 	return func(l *lab, kB int) (result, error) {
 		in, err := l.serve(l.upstream(created), "type: memory", twoRoutes(settings))

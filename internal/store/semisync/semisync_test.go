@@ -114,7 +114,7 @@ func TestFlappingReplicaIsLeftOut(t *testing.T) {
 
 		s.waitDuring(t, 2*time.Minute, time.Second)
 		s.prompt.Store(0)
-		s.write(t, 0, semisync.Patience, 1) // it has settled, and is awaited again
+		s.write(t, 0, semisync.Patience, 1) // the replica is stable, and is awaited again
 	})
 }
 
