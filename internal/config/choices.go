@@ -15,7 +15,7 @@ import (
 // of an instance that got these settings from its flags or its environment.
 func (c *Config) CheckStoreChoices() error {
 	missing, found := c.missingStoreChoice()
-	if !found || !c.enforces() {
+	if !found || !c.Enforces() {
 		return nil
 	}
 	return NewError(missing)
@@ -26,7 +26,7 @@ func (c *Config) CheckStoreChoices() error {
 // until it restarts.
 func (c *Config) CheckRunningStore(initial *Config) error {
 	missing, found := initial.missingStoreChoice()
-	if !found || !c.enforces() || reflect.DeepEqual(c.Store, initial.Store) {
+	if !found || !c.Enforces() || reflect.DeepEqual(c.Store, initial.Store) {
 		return nil
 	}
 	return fmt.Errorf("the proxy started without %s, and a reload cannot change the store; restart the proxy to enforce with the new store settings", missing.Path)
@@ -55,7 +55,7 @@ const (
 		`in the form key_prefix: "SERVICE:ENVIRONMENT:". You can also set IDEMPROXY_STORE_KEY_PREFIX`
 )
 
-// enforces reports whether any route guards requests.
-func (c *Config) enforces() bool {
+// Enforces reports whether any route guards requests.
+func (c *Config) Enforces() bool {
 	return slices.ContainsFunc(c.Routes, func(r policy.Rule) bool { return r.Mode == policy.ModeEnforce })
 }

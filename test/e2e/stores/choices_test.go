@@ -149,3 +149,31 @@ func TestReloadFromObservingRequiresStoreChoices(t *testing.T) {
 		})
 	}
 }
+
+// An instance that only observes guards nothing, so an evicting Redis must not keep it from serving.
+func TestObservingAcceptsEvictingRedis(t *testing.T) {
+	t.Parallel()
+	server, up := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru"), harness.NewUpstream(t, harness.Created)
+	store := fmt.Sprintf(`type: redis, key_prefix: "shop:", timeout: 30s, redis: {url: %q}`, server.URL())
+	p := serveStore(t, up, "observe", store)
+	p.AwaitLog(t, "store warning", "allkeys-lru")
+	if exit, _, stderr := harness.Run(t, "validate", "--check-store", p.ConfigFile); exit != 0 || !strings.Contains(stderr, "can forget keys") {
+		t.Errorf("validate exited with %d, want 0 and a warning:\n%s", exit, stderr)
+	}
+
+	req := harness.Request{Key: harness.NewKey()}
+	p.Send(t, req).WantFresh(t, 201)
+	p.AwaitObserved(t, "executed", 1)
+
+	// Enforcing now would reject every new key.
+	writeStoreConfig(t, p, up, "enforce", store)
+	p.AwaitLog(t, "configuration rejected", "allkeys-lru", "the next start will fail too")
+	p.Send(t, req).WantFresh(t, 201)
+	p.AwaitObserved(t, "replayed", 1)
+
+	server.Do("config", "set", "maxmemory-policy", "noeviction")
+	p.Reload()
+	p.AwaitReloads(t, "success", 1)
+	p.SendAndReplay(t, req, 201)
+	up.WantExecutions(t, 3)
+}

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"idemproxy/internal/config"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy"
 	"idemproxy/internal/store"
@@ -31,21 +32,37 @@ type storeCheck struct {
 	capacity *capacityWatch
 }
 
-// checkStore checks the store's configuration at startup. It returns an error only if it finds that
-// the store can lose acknowledged writes and the proxy is not configured to accept that risk.
-func checkStore(ctx context.Context, s driver.Store, m *metrics.Metrics, log *zap.Logger) (*storeCheck, error) {
+// checkStore checks the store's configuration at startup. It returns an error only if a route
+// enforces, the store can lose acknowledged writes, and the proxy is not configured to accept that
+// risk.
+func (d *Daemon) checkStore(ctx context.Context) (*storeCheck, error) {
 	check := &storeCheck{
-		store: s, metrics: m, log: log, capacity: &capacityWatch{metrics: m, log: log, since: map[string]time.Time{}},
+		store: d.store, metrics: d.metrics, log: d.log,
+		capacity: &capacityWatch{metrics: d.metrics, log: d.log, since: map[string]time.Time{}},
 	}
-	warnings, err := store.Check(ctx, s)
-	if errors.Is(err, driver.ErrUnsafe) {
+	warnings, err := store.Check(ctx, d.store)
+	switch unsafe := errors.Is(err, driver.ErrUnsafe); {
+	case unsafe && d.config.initial.Enforces():
 		return nil, err
-	}
-	if err != nil {
-		log.Warn("store configuration could not be verified", zap.Error(err))
+	case unsafe:
+		warnings = append(warnings, driver.Warning{Text: err.Error()})
+	case err != nil:
+		d.log.Warn("store configuration could not be verified", zap.Error(err))
 	}
 	check.report(warnings)
 	return check, nil
+}
+
+// checkBeforeEnforcing returns an error if reloading next would begin to enforce with a store that
+// a start would reject. Every new key would then get 503. The caller must hold d.config.mu.
+func (d *Daemon) checkBeforeEnforcing(next *config.Config) error {
+	if d.config.current.Enforces() || !next.Enforces() {
+		return nil
+	}
+	if _, err := store.CheckReadOnly(context.Background(), d.store); errors.Is(err, driver.ErrUnsafe) {
+		return startError{err, "the next start will fail too, unless you correct the store or its settings"}
+	}
+	return nil
 }
 
 // run repeats the check until ctx is canceled.
