@@ -1,6 +1,11 @@
 package upstream
 
-import "net"
+import (
+	"net"
+	"time"
+
+	"golang.org/x/time/rate"
+)
 
 // When a service reloads, a retiring worker stops reading from its idle connections, and then
 // closes them. A request that is written to one of them never runs, but TCP can't prove that, so
@@ -14,19 +19,33 @@ const (
 	// default of Python's servers.
 	renewalRate  = 100
 	renewalBurst = 4
+	// renewalTokens is the share of those limits that a renewal takes, while a request that reuses
+	// its connection takes one token. Renewals therefore fade out as traffic grows, and end at
+	// 1,000 requests a second, where they would protect few requests and slow down all of them.
+	renewalTokens = 10
 	// maxAwaitedToRenew ends renewals while the service is busy. New connections then wait in its
 	// listen queue, which can overflow, and which is lost when the service stops.
 	maxAwaitedToRenew = 10
 )
 
+func newRenewalLimiter() *rate.Limiter {
+	return rate.NewLimiter(renewalRate*renewalTokens, renewalBurst*renewalTokens)
+}
+
 // shouldRenew reports whether a guarded request should open a new connection instead of using the
-// idle connection c. A result of true counts toward renewalRate.
+// idle connection c. It takes the request's tokens.
 func (h *http1) shouldRenew(c *conn) bool {
-	isBusy := h.awaited.Load() > maxAwaitedToRenew
-	if isBusy || !c.isCheapToReplace() {
+	if !c.isCheapToReplace() {
 		return false
 	}
-	return h.renewals.Allow()
+
+	now := time.Now()
+	isBusy := h.awaited.Load() > maxAwaitedToRenew
+	renews := !isBusy && h.renewals.AllowN(now, renewalTokens)
+	if !renews {
+		h.renewals.AllowN(now, 1)
+	}
+	return renews
 }
 
 // isCheapToReplace reports whether a new connection needs no network, TLS handshake, or login.

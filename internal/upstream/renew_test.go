@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"golang.org/x/time/rate"
 
@@ -15,7 +17,7 @@ import (
 
 // allowRenewals lets u renew n connections, however much time passes.
 func allowRenewals(u *Upstream, n int) *Upstream {
-	u.http1.renewals = rate.NewLimiter(0, n)
+	u.http1.renewals = rate.NewLimiter(0, n*renewalTokens)
 	return u
 }
 
@@ -81,6 +83,31 @@ func TestNoRenewalForAnotherHost(t *testing.T) {
 	u := allowRenewals(connect(t, "http://127.0.0.1:1"), 9)
 	if u.http1.shouldRenew(&conn{Conn: remoteConn{}, pool: u.http1}) {
 		t.Error("a connection to another host would be renewed")
+	}
+}
+
+type loopbackConn struct{ net.Conn }
+
+func (loopbackConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)} }
+
+func TestRenewalsFadeOutAsTrafficGrows(t *testing.T) {
+	for _, tt := range []struct{ requests, least, most int }{
+		{100, 100, 100}, {200, 85, 95}, {500, 50, 60}, {2000, 0, renewalBurst},
+	} {
+		u := connect(t, "http://127.0.0.1:1")
+		synctest.Test(t, func(t *testing.T) {
+			u.http1.renewals = newRenewalLimiter()
+			renewals := 0
+			for range tt.requests {
+				if u.http1.shouldRenew(&conn{Conn: loopbackConn{}, pool: u.http1}) {
+					renewals++
+				}
+				time.Sleep(time.Second / time.Duration(tt.requests))
+			}
+			if renewals < tt.least || renewals > tt.most {
+				t.Errorf("%d requests in a second: got %d renewals, want %d to %d", tt.requests, renewals, tt.least, tt.most)
+			}
+		})
 	}
 }
 
