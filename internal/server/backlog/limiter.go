@@ -58,16 +58,13 @@ type Slot struct {
 func (l *Limiter) Join(d *Delay, source Source) (_ *Slot, deadline time.Time) {
 	q := l.queue
 	deadline = d.enqueue(q)
-	s := &Slot{
-		Turn:    Turn{queue: q, since: d.since, begun: make(chan struct{})},
-		limiter: l,
-		traits:  source.traits(l.seed),
-	}
+	s := &Slot{Turn: Turn{queue: q, since: d.since}, limiter: l, traits: source.traits(l.seed)}
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.add(&s.Turn)
-	if s.window == nil && !l.scope.has(s.traits) {
+	if l.scope.has(s.traits) {
+		q.add(&s.Turn)
+	} else {
 		q.beginTurn(&s.Turn)
 	}
 	return s, deadline
