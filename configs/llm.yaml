@@ -14,7 +14,6 @@ server:
 upstream:
   url: ${UPSTREAM_URL:-http://127.0.0.1:3000}
   health_path: /health
-  response_timeout: 5m                # longer than the model's longest silence
 
 store:
   type: redis

@@ -28,7 +28,6 @@ defaults:
       jwks_url: ${OIDC_ISSUER:-https://id.example.com}/.well-known/jwks.json
       issuer: ${OIDC_ISSUER:-https://id.example.com}
       audience: api          # reject tokens issued for other services
-      on_invalid: reject     # 401 before the key is claimed or the request is forwarded
   # A client's access may have been revoked, so authorize every replay.
   replay_auth:
     url: ${AUTHZ_URL:-http://authz:9000/check}
@@ -37,7 +36,6 @@ defaults:
 
 routes:
   - name: writes
-    methods: [POST, PUT, PATCH, DELETE]
     path: /v1/{rest...}
 
   # Imports are large and slow.

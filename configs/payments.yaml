@@ -44,15 +44,12 @@ routes:
   - name: charges
     methods: [POST]
     path: /v1/payments
-    missing_header: reject
     fingerprint: {body: json}      # an iOS retry may reorder the JSON members
     reference: {json: /reference}  # lets an operator find the payment in your service
-    on_unknown_outcome: hold
 
   - name: refunds
     methods: [POST]
     path: /v1/payments/{id}/refunds
-    on_unknown_outcome: hold
 
   # Older apps send X-Idempotency-Key or no key. A duplicate order is better than a lost one.
   # Don't accept X-Request-Id as a key: gateways add a new one to every request.

@@ -20,12 +20,10 @@ store:
   redis:
     url: ${REDIS_URL:-redis://redis:6379/0}
 
+# For ttlMs, maxKeyLength, and maxScopeLength, use ttl, max_key_length, and max_scope_length.
 defaults:
   in_flight: reject          # a duplicate never waits, even if the first client has left
   header_name: idempotency-key # headerName; header names are case-insensitive
-  ttl: 24h                   # ttlMs
-  max_key_length: 255        # maxKeyLength
-  max_scope_length: 255      # maxScopeLength
   identity:                  # identity: (req) => req.headers['x-account'] ?? 'anon'
     headers: [X-Account]
     on_missing: anonymous
@@ -38,7 +36,6 @@ defaults:
 routes:
   - name: payments
     path: /api/payments
-    missing_header: reject   # missingHeader: 'reject'
 
   # Some clients of these endpoints don't send keys yet.
   - name: orders

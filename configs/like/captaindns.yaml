@@ -21,10 +21,7 @@ routes:
   - name: public-api
     methods: [POST]          # only POST is guarded
     path: /public/v1/{rest...}
-    header_name: Idempotency-Key
     missing_header: pass-through # the header is optional
-    max_key_length: 255      # 1 to 255 printable ASCII characters without spaces
-    ttl: 24h
     identity:
       headers: [Authorization] # each API key has its own scope, which is stored hashed
       permanent: true        # API keys don't rotate
@@ -38,4 +35,3 @@ routes:
       codes: {key_reuse: IDEMPOTENCY_CONFLICT}
     # Like the original, this releases the key after a 502 or 504, so the file fails `validate --strict`.
     release_statuses: ["3xx", "4xx", "5xx"] # record only successful responses
-    replay_header: X-Idempotent-Replay

@@ -22,14 +22,12 @@ store:
 
 defaults:
   in_flight: reject          # a duplicate never waits, even if the first client has left
-  ttl: 24h                   # ttl: 86_400_000
   version: v1                # version: changing it invalidates all existing records
   scope_by_route: true       # action: the route name is part of the key
   tenant_header: X-Tenant-Id # includeTenant
   require_tenant: true       # requireTenant
   identity:
     headers: [X-User-Id]     # principal: set by a gateway after it authenticates the client
-    on_missing: reject       # MissingIdempotencyPartitionError
   replay_scope_headers: [X-Ability-Digest] # replayScopeFactory: no replay if the permissions differ
   # Like the original, this releases the key after a 502 or 504, so the file fails `validate --strict`.
   release_statuses: ["4xx", "5xx"] # releaseOnError: a failed command can be retried
@@ -38,7 +36,6 @@ routes:
   - name: payments.charge
     methods: [POST]
     path: /commands/charge-payment
-    missing_header: reject   # onMissingOperation: 'throw'
 
   - name: invoices.create
     methods: [POST]
