@@ -29,6 +29,7 @@ func TestFailuresInSharedStore(t *testing.T) {
 			}
 			wantAllFailures(t, both[1], both[0])
 		}
+		wantAllFailures(t, both[0], both[1]) // the previous release lists this version's failures too
 	})
 }
 

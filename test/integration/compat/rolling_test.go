@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"path/filepath"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -40,7 +41,7 @@ func TestUpgradeAndRollbackUnderLoad(t *testing.T) {
 
 func testUpgradeAndRollback(t *testing.T, s harness.Store) {
 	up := harness.NewUpstream(t, execute)
-	cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: rollingRoutes, Server: "shutdown_grace: 50s", Log: "level: warn"}
+	cfg := rollingConfig(s, up)
 	l := &load{t: t}
 	for i := range l.instances {
 		l.instances[i].Store(start(t, oldBinary(), cfg).Proxy)
@@ -58,22 +59,70 @@ func testUpgradeAndRollback(t *testing.T, s harness.Store) {
 
 	// Retry everything once more on each version.
 	l.instances[1].Swap(start(t, newBinary(), cfg).Proxy).Stop()
-	total := operation(l.started.Load())
-	for op := range total {
-		if err := errors.Join(l.send(op, 0), l.send(op, 1)); err != nil {
-			t.Fatal(err)
+	l.retryAll(0)
+	l.retryAll(1)
+	l.wantOneExecutionEach(up)
+}
+
+// TestFileUpgradeAndRollbackUnderLoad does the same with a file store. Only one process can open
+// the file, so each version stops before the next one starts, and the clients retry meanwhile.
+func TestFileUpgradeAndRollbackUnderLoad(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, execute)
+	cfg := rollingConfig(harness.FileStoreAt(filepath.Join(t.TempDir(), "keys.db")), up)
+	l := &load{t: t}
+	replace := func(binary string) {
+		if p := l.instances[0].Load(); p != nil {
+			p.Stop()
+		}
+		p := start(t, binary, cfg).Proxy
+		l.instances[0].Store(p)
+		l.instances[1].Store(p)
+	}
+
+	replace(oldBinary())
+	stop := l.start()
+	defer stop()
+	l.awaitStage()
+	for _, binary := range []string{newBinary(), oldBinary()} {
+		replace(binary)
+		l.awaitStage()
+	}
+	stop()
+
+	l.retryAll(0)
+	replace(newBinary())
+	l.retryAll(0)
+	l.wantOneExecutionEach(up)
+}
+
+func rollingConfig(s harness.Store, up *harness.Upstream) harness.Config {
+	return harness.Config{Store: s, UpstreamURL: up.URL, Routes: rollingRoutes, Server: "shutdown_grace: 50s", Log: "level: warn"}
+}
+
+// retryAll sends every operation so far to one instance.
+func (l *load) retryAll(instance int) {
+	l.t.Helper()
+	for op := range operation(l.started.Load()) {
+		if err := l.send(op, instance); err != nil {
+			l.t.Fatal(err)
 		}
 	}
+}
+
+func (l *load) wantOneExecutionEach(up *harness.Upstream) {
+	l.t.Helper()
+	total := operation(l.started.Load())
 	executions := map[string]int{}
 	for _, r := range up.Requests() {
 		executions[string(r.Body)]++
 	}
 	for op := range total {
 		if n := executions[op.request().Body]; n != 1 {
-			t.Fatalf("operation %d was executed %d times, want once", op, n)
+			l.t.Fatalf("operation %d was executed %d times, want once", op, n)
 		}
 	}
-	t.Logf("%d operations were executed once each", total)
+	l.t.Logf("%d operations were executed once each", total)
 }
 
 // An operation is a numbered request. The number determines its kind of key, and how the upstream
@@ -96,6 +145,10 @@ func (op operation) request() harness.Request {
 		return request("/xml", "text/xml", "<pay><id>%d</id></pay>")
 	case 3:
 		return request("/fingerprint", "text/plain", "identical %d")
+	case 4:
+		req := request("/header", "text/plain", "random %d")
+		req.Key = fmt.Sprintf("%08x-9c1d-4e7b-a3f5-6b2d8e4c7a19", uint32(op)*2654435761) // a UUID of version 4
+		return req
 	default:
 		req := request("/header", "text/plain", "%d")
 		req.Key = fmt.Sprintf("key-%d", op)
