@@ -50,7 +50,12 @@ func (h *http1) shouldRenew(c *conn) bool {
 
 // isCheapToReplace reports whether a new connection needs no network, TLS handshake, or login.
 func (c *conn) isCheapToReplace() bool {
-	if c.pinned || c.pool.tls != nil || c.pool.upstream.Dialer != nil {
+	return c.local && !c.pinned && c.pool.tls == nil
+}
+
+// isLocal reports whether c is a real connection to this host.
+func (h *http1) isLocal(c net.Conn) bool {
+	if h.upstream.Dialer != nil {
 		return false
 	}
 	peer, isTCP := c.RemoteAddr().(*net.TCPAddr)

@@ -81,14 +81,10 @@ func (remoteConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 
 
 func TestNoRenewalForAnotherHost(t *testing.T) {
 	u := allowRenewals(connect(t, "http://127.0.0.1:1"), 9)
-	if u.http1.shouldRenew(&conn{Conn: remoteConn{}, pool: u.http1}) {
+	if u.http1.shouldRenew(&conn{local: u.http1.isLocal(remoteConn{}), pool: u.http1}) {
 		t.Error("a connection to another host would be renewed")
 	}
 }
-
-type loopbackConn struct{ net.Conn }
-
-func (loopbackConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)} }
 
 func TestRenewalsFadeOutAsTrafficGrows(t *testing.T) {
 	for _, tt := range []struct{ requests, least, most int }{
@@ -99,7 +95,7 @@ func TestRenewalsFadeOutAsTrafficGrows(t *testing.T) {
 			u.http1.renewals = newRenewalLimiter()
 			renewals := 0
 			for range tt.requests {
-				if u.http1.shouldRenew(&conn{Conn: loopbackConn{}, pool: u.http1}) {
+				if u.http1.shouldRenew(&conn{local: true, pool: u.http1}) {
 					renewals++
 				}
 				time.Sleep(time.Second / time.Duration(tt.requests))
