@@ -61,13 +61,12 @@ func (r *Record) appendFields(b []byte, f Fields) []byte {
 
 // appendField uses the shortest code that reproduces value exactly.
 func (r *Record) appendField(b []byte, name, value string) []byte {
-	scratch := make([]byte, 0, 32)
 	if name == "Date" {
-		if t, err := time.Parse(httpDate, value); err == nil && value == string(t.AppendFormat(scratch, httpDate)) {
-			return protowire.AppendVarint(append(b, codeDate), protowire.EncodeZigZag(t.Unix()-max(0, r.Time.Unix())))
+		if offset, ok := r.dateOffset(value); ok {
+			return protowire.AppendVarint(append(b, codeDate), protowire.EncodeZigZag(offset))
 		}
 	}
-	if name == "Content-Length" && value == string(strconv.AppendInt(scratch, int64(len(r.Body)), 10)) {
+	if name == "Content-Length" && value == string(strconv.AppendInt(make([]byte, 0, 20), int64(len(r.Body)), 10)) {
 		return append(b, codeLength)
 	}
 	if code, ok := commonCodes[field{name, value}]; ok && value != "" {
@@ -77,6 +76,19 @@ func (r *Record) appendField(b []byte, name, value string) []byte {
 		return protowire.AppendString(protowire.AppendVarint(b, code), value)
 	}
 	return protowire.AppendString(protowire.AppendString(append(b, codeLiteral), name), value)
+}
+
+// dateOffset returns the seconds from r.Time to an HTTP date, and whether they reproduce its text.
+func (r *Record) dateOffset(date string) (seconds int64, ok bool) {
+	base := max(0, r.Time.Unix())
+	isDate := func(unix int64) bool {
+		return date == string(time.Unix(unix, 0).UTC().AppendFormat(make([]byte, 0, 32), httpDate))
+	}
+	if isDate(base) { // the usual case, and cheaper than parsing
+		return 0, true
+	}
+	t, err := time.Parse(httpDate, date)
+	return t.Unix() - base, err == nil && isDate(t.Unix())
 }
 
 // decodeFields reverses appendFields, and reports whether b is well-formed. r.Time and r.Body must
