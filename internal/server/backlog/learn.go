@@ -19,6 +19,8 @@ import (
 //     fail or are far slower than usual. It then ends, and stays away. That happens if a service
 //     calls itself through the proxy, because the calls wait behind the requests that make them.
 //
+// Before rule 4 or 6 ends a limit, its queue is drained; see drain.go.
+//
 // These alternatives delayed healthy traffic: halving the window after each failure, following the
 // latency, counting 500s, and restoring a limit that has ended while most requests are rejected.
 // TestSweep and TestRandomRejections show the effect of a change.
@@ -67,8 +69,8 @@ const (
 	// otherwise fill the window with hung requests, and keep confirming it. A shorter time would
 	// give up on a service whose requests take a few seconds.
 	stallTime = 8 * time.Second
-	// truceTime is how long rejections are ignored after a false alarm. It lets the queue drain,
-	// and shows the usual concurrency.
+	// truceTime is how long rejections are ignored after a false alarm. It shows the usual
+	// concurrency.
 	truceTime = 8 * time.Second
 
 	// slowFactor is how far a request's pace must exceed the usual one to count as harm. The
@@ -104,6 +106,7 @@ type learner struct {
 	sinceRejection int           // requests that have been sent since the latest rejection
 	timer          *time.Timer   // of the window's next step
 
+	draining   bool      // the limit has been given up, but requests still wait; see drain.go
 	pairEnd    time.Time // until then, a second rejection sets a limit
 	truceEnd   time.Time
 	remembered int // the size of a confirmed limit that has ended
@@ -128,9 +131,12 @@ func (l *Limiter) learn(s *Slot, r Result) {
 		return
 	}
 
-	if l.limit.Size == 0 {
+	switch {
+	case l.draining:
+		l.slowDrain(s)
+	case l.limit.Size == 0:
 		l.considerLimit(s)
-	} else {
+	default:
 		l.reviseLimit(s)
 	}
 	l.sinceRejection = 0
@@ -150,7 +156,7 @@ func (l *Limiter) noteWait(s *Slot) {
 
 // weighHarm ends the limit if failed or slow requests have taken most of its window.
 func (l *Limiter) weighHarm(s *Slot, r Result) {
-	if l.limit.Size == 0 || time.Now().Before(l.truceEnd) || !l.scope.has(s.traits) {
+	if l.limit.Size == 0 || l.draining || !l.scope.has(s.traits) {
 		return
 	}
 
@@ -242,15 +248,6 @@ func (l *Limiter) miss(n int) {
 	}
 }
 
-// giveUp begins a truce. The window still opens step by step, because the waiting keys could
-// overrun the service.
-func (l *Limiter) giveUp(truce time.Duration) {
-	l.truceEnd = time.Now().Add(truce)
-	l.hold = 0
-	l.queue.window.size = max(l.queue.window.size, l.limit.Size) // ends a rest
-	l.schedule(0, l.open)
-}
-
 // setLevel sets an unconfirmed limit for the level n.
 func (l *Limiter) setLevel(n int) {
 	l.level = n
@@ -270,14 +267,7 @@ func (l *Limiter) open() {
 	w := l.queue.window
 	switch {
 	case w.running < w.size:
-		l.pairEnd = time.Time{}
-		l.memoryEnd = time.Time{}
-		if l.hold > firstHold {
-			l.remembered = l.limit.Size
-			l.memoryEnd = time.Now().Add(memoryTime)
-		}
-		l.harm = 0
-		l.setLimit(0)
+		l.endLimit()
 	case len(l.queue.waiting) == 0: // no request would test a wider window
 		l.schedule(openingTime, l.open)
 	case l.hold >= stallTime && l.sinceRejection == 0:
@@ -286,4 +276,16 @@ func (l *Limiter) open() {
 		w.size++
 		l.schedule(openingTime/time.Duration(w.size-l.limit.Size), l.open)
 	}
+}
+
+// endLimit removes the limit, and remembers it if it has been confirmed.
+func (l *Limiter) endLimit() {
+	l.pairEnd = time.Time{}
+	l.memoryEnd = time.Time{}
+	if l.hold > firstHold {
+		l.remembered = l.limit.Size
+		l.memoryEnd = time.Now().Add(memoryTime)
+	}
+	l.harm = 0
+	l.setLimit(0)
 }

@@ -95,11 +95,12 @@ const newestFirstTime = 2 * time.Second
 // If the request has waited longest, the queue is longer than its clients' patience, and the next
 // in line would be forwarded just before they leave too. The newest requests then go first for a
 // while. A client that leaves from the middle of the queue shows nothing about those ahead of it.
+// A drain keeps its order.
 func (s *Slot) Abandon() {
 	q := s.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if s.window == nil && q.waiting[0] == &s.Turn {
+	if s.window == nil && q.waiting[0] == &s.Turn && !s.limiter.draining {
 		q.newestFirstEnd = time.Now().Add(newestFirstTime)
 	}
 }

@@ -1,0 +1,59 @@
+package backlog
+
+import (
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// A visitor alternates between a request that is rejected and one that is slow, and looks like
+// many clients. That sets a false limit, and fills its window. The honest load is 40% of the
+// capacity, and loses less than one in a thousand without a Limiter.
+func TestFalseLimitDoesNotOverrunService(t *testing.T) {
+	const seeds = 10
+	for name, c := range map[string]struct {
+		rate         int
+		slow, length time.Duration
+		maxLost      int64 // of about 375 for each seed
+	}{
+		"steady":         {rate: 6, slow: 3 * sec, length: 12 * sec, maxLost: 1},
+		"frequent":       {rate: 20, slow: 3 * sec, length: 12 * sec, maxLost: 1},
+		"none is slow":   {rate: 6, length: 12 * sec, maxLost: 1},
+		"stops early":    {rate: 6, slow: 3 * sec, length: 4 * sec, maxLost: 3},
+		"clients resend": {rate: 6, slow: 10 * sec, length: 12 * sec, maxLost: 20},
+	} {
+		var lost atomic.Int64
+		for seed := range uint64(seeds) {
+			runSite(t, 16, func(s *site) {
+				s.clients.Go(func() {
+					time.Sleep(3 * sec)
+					s.load(c.rate/2, c.length, func() {
+						s.clients.Go(func() { s.call(10*sec, serveIn(c.slow)) })
+						time.Sleep(sec / time.Duration(c.rate))
+						s.call(10*sec, func() Result { return Rejected })
+					})
+				})
+
+				random := rand.New(rand.NewPCG(seed, 0))
+				for end := time.Now().Add(15 * sec); time.Now().Before(end); {
+					handler := s.pooled(serveIn(200*ms + time.Duration(random.Int64N(int64(100*ms)))))
+					s.clients.Go(func() {
+						r := NotSent
+						for r == NotSent {
+							r = s.call(5*sec, handler)
+						}
+						if r != Served {
+							lost.Add(1)
+						}
+					})
+					time.Sleep(time.Duration(random.ExpFloat64() * float64(40*ms)))
+				}
+			})
+		}
+		t.Logf("%s: lost %d in %d trials", name, lost.Load(), seeds)
+		if lost.Load() > c.maxLost*seeds {
+			t.Errorf("%s: want at most %d lost in a trial, on average", name, c.maxLost)
+		}
+	}
+}
