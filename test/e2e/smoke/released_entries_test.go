@@ -117,6 +117,13 @@ func releasedEntries() []releasedEntry {
 			respond: reply(200, "saved", "Set-Cookie: theme=dark; Path=/"), guessable: true,
 		},
 
+		// A key that can be guessed, whose record has digests of the host and the login.
+		{
+			name: "sender", respond: reply(201, "paid 1008"),
+			request: post("/signup", "order-1008", "5 EUR",
+				"X-Forwarded-Host: shop.example", "Origin: https://shop.example", "X-Api-Key: k1", "Cookie: "+session),
+		},
+
 		// Cookies on a route that identifies clients only by a form's token.
 		{
 			name: "same cookies", request: post("/login", "", "token=t2&theme=dark", formType, "Cookie: _ga=1; theme=light"),

@@ -157,7 +157,7 @@ func createSnapshot(t *testing.T, store snapshotStore, encoding, file string) {
 		up.SetHandler(e.respond)
 		first := p.Send(t, e.request)
 		replay := p.Send(t, e.request)
-		if !e.statusOnly {
+		if !e.statusOnly && !e.guessable {
 			replay.WantReplayOf(t, first)
 		}
 		s.Replays[e.name] = replay
