@@ -11,7 +11,7 @@ import (
 type Send struct{ waits *Waits }
 
 // BeginSend is called just before a request is forwarded. If the store has granted its claim late,
-// BeginSend first waits briefly for a turn.
+// BeginSend first waits for a turn.
 func (w *Waits) BeginSend() Send {
 	w.queueLateClaim()
 	if w.limitSlot != nil {

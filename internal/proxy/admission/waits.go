@@ -66,11 +66,11 @@ type Waits struct {
 
 // A round is the time between two waits. Its state is reset after each wait.
 type round struct {
-	began       time.Time     // the end of the latest wait, or else the request's arrival
-	skipsProbe  bool          // the request has just waited for a probe, so it skips the next
-	isTrial     bool          // the request may test a host that is down; see package outage
-	isFirstRead bool          // the shard's budget for reads has allowed the round; see AwaitStore
-	claimLateBy time.Duration // positive if the claim was late; see Waits.Claim
+	began         time.Time     // the end of the latest wait, or else the request's arrival
+	skipsProbe    bool          // the request has just waited for a probe, so it skips the next
+	isTrial       bool          // the request may test a host that is down; see package outage
+	isFirstRead   bool          // the shard's budget for reads has allowed the round; see AwaitStore
+	lateClaimWait time.Duration // the longest wait for a turn; 0 unless the claim was late
 }
 
 func (w *Waits) beginRound() { w.round = round{began: time.Now()} }
