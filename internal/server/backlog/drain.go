@@ -7,7 +7,7 @@ import "time"
 // returns to the limit, and widens only as far as it must for the longest wait to keep shrinking.
 //
 // These alternatives did harm: a window that opens faster and faster lost most of the queue, and
-// one that never widens kept a service that calls itself down.
+// one that never widens prolonged the outage of a service that calls itself.
 
 // drainFactor is the longest duration of a drain, as a multiple of the longest wait at its start.
 // The drain then adds about an eighth to the load. A quicker one overruns a busy service.

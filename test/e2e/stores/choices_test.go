@@ -157,6 +157,7 @@ func TestObservingAcceptsEvictingRedis(t *testing.T) {
 	store := fmt.Sprintf(`type: redis, key_prefix: "shop:", timeout: 30s, redis: {url: %q}`, server.URL())
 	p := serveStore(t, up, "observe", store)
 	p.AwaitLog(t, "store warning", "allkeys-lru")
+	p.AwaitStore()
 	if exit, _, stderr := harness.Run(t, "validate", "--check-store", p.ConfigFile); exit != 0 || !strings.Contains(stderr, "can forget keys") {
 		t.Errorf("validate exited with %d, want 0 and a warning:\n%s", exit, stderr)
 	}
@@ -167,7 +168,7 @@ func TestObservingAcceptsEvictingRedis(t *testing.T) {
 
 	// Enforcing now would reject every new key.
 	writeStoreConfig(t, p, up, "enforce", store)
-	p.AwaitLog(t, "configuration rejected", "allkeys-lru", "the next start will fail too")
+	p.AwaitLog(t, "configuration rejected", "allkeys-lru", "correct its settings and restart")
 	p.Send(t, req).WantFresh(t, 201)
 	p.AwaitObserved(t, "replayed", 1)
 

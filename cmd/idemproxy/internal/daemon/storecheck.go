@@ -60,7 +60,7 @@ func (d *Daemon) checkBeforeEnforcing(next *config.Config) error {
 		return nil
 	}
 	if _, err := store.CheckReadOnly(context.Background(), d.store); errors.Is(err, driver.ErrUnsafe) {
-		return startError{err, "the next start will fail too, unless you correct the store or its settings"}
+		return startError{err, "correct the store and reload, or correct its settings and restart, because a reload cannot change them"}
 	}
 	return nil
 }
