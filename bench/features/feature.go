@@ -45,7 +45,7 @@ func cpuResult(cost, baseline time.Duration) result {
 // bytesResult returns a result that compares numbers of bytes.
 func bytesResult(cost, baseline float64) result { return result{cost, baseline, formatBytes} }
 
-const tableHeader = "| Feature | Size | Cost | Baseline | Its cost | Ratio |\n| --- | --- | --- | --- | --- | --- |\n"
+const tableHeader = "| Feature | Size | Cost | Baseline | Baseline cost | Ratio |\n| --- | --- | --- | --- | --- | --- |\n"
 
 func tableRow(f feature, size int, r result) string {
 	return fmt.Sprintf("| %s | %d %s | %s | %s | %s | %.1f |\n",
