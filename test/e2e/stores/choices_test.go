@@ -150,7 +150,7 @@ func TestReloadFromObservingRequiresStoreChoices(t *testing.T) {
 	}
 }
 
-// An instance that only observes guards nothing, so an evicting Redis must not keep it from serving.
+// An instance that only observes guards nothing, so it must serve even with an evicting Redis.
 func TestObservingAcceptsEvictingRedis(t *testing.T) {
 	t.Parallel()
 	server, up := testenv.StartRedis(t, "--maxmemory-policy", "allkeys-lru"), harness.NewUpstream(t, harness.Created)
