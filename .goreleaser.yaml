@@ -104,7 +104,7 @@ nfpms:
         dst: /usr/share/doc/idemproxy/THIRD-PARTY-NOTICES
         file_info: {mode: 0o644}
       - src: configs/
-        dst: /usr/share/doc/idemproxy/configs/
+        dst: /usr/share/doc/idemproxy/configs # a trailing slash would flatten the folders
         file_info: {mode: 0o644}
 
 snapshot:

@@ -174,6 +174,7 @@ check_package() {
 	/usr/bin/idemproxy validate --config /etc/idemproxy/idemproxy.yaml
 	[ -f /usr/lib/systemd/system/idemproxy.service ] || fail 'the package has no systemd unit'
 }
+expect ./usr/share/doc/idemproxy/configs/like/kong.yaml dpkg --contents "$files/idemproxy_${version}_linux_$arch.deb"
 dpkg --install "$files/idemproxy_${version}_linux_$arch.deb"
 check_package
 dpkg --purge idemproxy
