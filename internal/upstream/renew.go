@@ -19,9 +19,9 @@ const (
 	// default of Python's servers.
 	renewalRate  = 100
 	renewalBurst = 4
-	// renewalTokens is the share of those limits that a renewal takes, while a request that reuses
-	// its connection takes one token. Renewals therefore fade out as traffic grows, and end at
-	// 1,000 requests a second, where they would protect few requests and slow down all of them.
+	// renewalTokens is the cost of a renewal in the rate limiter. Reusing a connection costs one
+	// token, so renewals become rarer as traffic grows. They stop at 1,000 requests a second,
+	// where they would protect few requests and slow down all of them.
 	renewalTokens = 10
 	// maxAwaitedToRenew ends renewals while the service is busy. New connections then wait in its
 	// listen queue, which can overflow, and which is lost when the service stops.
@@ -53,7 +53,8 @@ func (c *conn) isCheapToReplace() bool {
 	return c.local && !c.pinned && c.pool.tls == nil
 }
 
-// isLocal reports whether c is a real connection to this host.
+// isLocal reports whether c is a loopback or Unix socket connection. It is false with an
+// in-memory dialer.
 func (h *http1) isLocal(c net.Conn) bool {
 	if h.upstream.Dialer != nil {
 		return false

@@ -89,7 +89,7 @@ func ReadCSV(data []byte) ([]Row, error) {
 	return rows, nil
 }
 
-// parseRow validates a row.
+// parseRow converts a CSV record to a Row, and validates it.
 func parseRow(columns, record []string) (row Row, err error) {
 	cells, err := nameCells(columns, record)
 	if err != nil {

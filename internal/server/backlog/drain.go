@@ -6,11 +6,11 @@ import "time"
 // were released at once. The Limiter therefore drains the queue before the limit ends. The window
 // returns to the limit, and widens only as far as it must for the longest wait to keep shrinking.
 //
-// These alternatives did harm: a window that opens faster and faster lost most of the queue, and
-// one that never widens prolonged the outage of a service that calls itself.
+// Widening the window exponentially would overrun the service. Never widening it would starve a
+// service that calls itself through the proxy, because its calls wait in the same queue.
 
 // drainFactor is the longest duration of a drain, as a multiple of the longest wait at its start.
-// The drain then adds about an eighth to the load. A quicker one overruns a busy service.
+// A factor of 8 raises the service's load by about 1/8. A smaller factor overruns a busy service.
 const drainFactor = 8
 
 // giveUp drains the queue, ends the limit, and then ignores rejections for the duration truce.
