@@ -15,6 +15,11 @@ import (
 // reopens upstream connections that were closed while the subject was idle.
 const rampTime = 300 * time.Millisecond
 
+// leadIn is how long the clients run before their request rate is measured. Reading the CPU times
+// leaves the proxy idle, so it treats the next requests as light traffic, and renews their
+// connections. That would distort the rate of a short round.
+const leadIn = 10 * time.Millisecond
+
 // samples holds a subject's throughput and CPU time for each round, and the latency of every
 // request.
 type samples struct {
@@ -120,38 +125,42 @@ func (b *bench) fill(ctx context.Context, s *subject, n int) error {
 	return nil
 }
 
-// measure runs a closed loop for duration d: each client sends its next request as soon as it has a
-// response. It adds the results to f.
+// measure runs a closed loop for leadIn and duration d: each client sends its next request as soon
+// as it has a response. It adds the results to f.
 func (l load) measure(ctx context.Context, d time.Duration, send func(*client) error, f *samples) error {
 	return l.record(f, func() error {
-		start := time.Now()
-		return l.each(func(c *client) error {
+		var responses atomic.Int64
+		start := time.Now().Add(leadIn)
+		err := l.each(func(c *client) error {
 			for sent := time.Now(); ; {
 				if err := errors.Join(ctx.Err(), send(c)); err != nil {
 					return err
 				}
 				now := time.Now()
 				c.latencies = append(c.latencies, now.Sub(sent))
+				if now.After(start) {
+					responses.Add(1)
+				}
 				if sent = now; sent.Sub(start) >= d {
 					return nil
 				}
 			}
 		})
+		f.rate = append(f.rate, float64(responses.Load())/time.Since(start).Seconds())
+		return err
 	})
 }
 
-// record calls run and adds one round to f: the latencies that run left in the clients, the request
-// rate, and the CPU time per request.
+// record calls run and adds one round to f: the latencies that run left in the clients, and the CPU
+// time per request.
 func (l load) record(f *samples, run func() error) error {
 	proxyBefore, storeBefore, err := l.cpuTimes()
 	if err != nil {
 		return err
 	}
-	start := time.Now()
 	if err := run(); err != nil {
 		return err
 	}
-	took := time.Since(start)
 	proxyAfter, storeAfter, err := l.cpuTimes()
 	if err != nil {
 		return err
@@ -162,7 +171,6 @@ func (l load) record(f *samples, run func() error) error {
 		f.latencies = append(f.latencies, c.latencies...)
 		c.latencies = c.latencies[:0]
 	}
-	f.rate = append(f.rate, n/took.Seconds())
 	f.cpu = append(f.cpu, (proxyAfter-proxyBefore).Seconds()/n)
 	f.storeCPU = append(f.storeCPU, max(0, storeAfter-storeBefore).Seconds()/n)
 	return nil
