@@ -32,16 +32,20 @@ const (
 	oneIn            = 20 // operations that lose their response or have a mishap
 )
 
+const healthPath = "health_path: /health"
+
 // A fault is a row of the table.
 type fault struct {
 	title string
 	// causes and ends one outage; nil if the fault affects single requests
 	inject func(context.Context, *row) error
-	// a setting under upstream, with which idemproxy must lose nothing
+	// a setting under upstream; without one, idemproxy has its defaults
 	remedy string
 	mishap mishap
 
 	inReadme       bool
+	losesNothing   bool // a later retry of every operation must succeed
+	goesUnnoticed  bool // the default probe passes during the outage, so failures have no limit
 	excusesNothing bool // the service doesn't fail, so no operation counts as in flight
 	spikes         bool
 	killsProxy     bool
@@ -62,12 +66,14 @@ var faults = []fault{
 	{title: "Service acts, then answers 500", mishap: serverError, inReadme: true},
 	{title: "Service restarts", inject: inEachCell(restartService(syscall.SIGTERM, 0))},
 	{title: "Service starts slowly", inject: inEachCell(restartService(syscall.SIGTERM, slowStart))},
+	{title: "Service starts slowly, with `health_path`", inject: inEachCell(restartService(syscall.SIGTERM, slowStart)), remedy: healthPath},
 	{title: "Service restarts behind nginx", inject: inEachCell(restartService(syscall.SIGTERM, 0)), behindNginx: true},
 	{title: "`kill -9` of the service", inject: inEachCell(restartService(syscall.SIGKILL, 0))},
 	{title: "Workers reload", inject: inEachCell(reloadService), brief: true, excusesNothing: true},
 	{title: "Traffic spike", spikes: true, excusesNothing: true, inReadme: true},
-	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers)},
-	{title: "Database restarts", inject: restartDatabase, ownDatabase: true},
+	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers), losesNothing: true},
+	{title: "Database restarts", inject: restartDatabase, ownDatabase: true, goesUnnoticed: true},
+	{title: "Database restarts, with `health_path`", inject: restartDatabase, ownDatabase: true, remedy: healthPath},
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "Proxy's store restarts", inject: inEachCell(restartStore), failsClosed: true},
 	{title: "Proxy restarts", inject: inEachCell(restartProxy(syscall.SIGTERM, 0)), brief: true, failsClosed: true},

@@ -179,7 +179,11 @@ func TestRepeatedResponseMustEqualFirst(t *testing.T) {
 }
 
 func TestReportFailsAndKeepsPages(t *testing.T) {
-	const database, kill, slow = "Database restarts", "`kill -9` of the proxy", "Service starts slowly"
+	const (
+		database = "Database restarts, with `health_path`"
+		kill     = "`kill -9` of the proxy"
+		slow     = "Service starts slowly, with `health_path`"
+	)
 	full, short := options{rounds: 3, write: true}, options{rounds: 1, short: true}
 	for _, test := range []struct {
 		name            string

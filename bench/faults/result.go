@@ -115,7 +115,7 @@ func (c *cell) violation(o operation, commits int, responses []string) string {
 		return "succeeded, but failed when it was repeated"
 	case c.subject == releasing && !succeeded && (!c.short || !o.inFlight(c.crashes)): // see retryLater
 		return "was lost, although at least once must execute a later retry"
-	case c.fault.remedy != "" && !succeeded:
+	case c.fault.losesNothing && !succeeded:
 		return "was lost despite " + c.fault.remedy
 	case c.fault.failsClosed && !succeeded && !o.inFlight(c.crashes):
 		return "failed again in a later retry, although it was not in flight at a crash"

@@ -15,12 +15,14 @@ type position struct {
 // publishedMisses holds the number of operations per outage by which a cell may miss the target.
 // The section "Known misses" of README.md in this directory must explain each entry.
 var publishedMisses = map[position]int{
-	{azcore, "Traffic spike", holding}:              6,
-	{stripeGo, "Traffic spike", holding}:            6,
-	{azcore, "Database restarts", holding}:          1,
-	{stripeGo, "`kill -9` of the proxy", holding}:   2,
-	{stripeGo, "`kill -9` of the proxy", releasing}: 2,
-	{stripeGo, "`kill -9` of the proxy", resending}: 2,
+	{azcore, "Traffic spike", holding}:                         6,
+	{stripeGo, "Traffic spike", holding}:                       6,
+	{azcore, "Service starts slowly", holding}:                 3,
+	{stripeGo, "Service starts slowly", holding}:               3,
+	{azcore, "Database restarts, with `health_path`", holding}: 1,
+	{stripeGo, "`kill -9` of the proxy", holding}:              2,
+	{stripeGo, "`kill -9` of the proxy", releasing}:            2,
+	{stripeGo, "`kill -9` of the proxy", resending}:            2,
 }
 
 // lossLimit is the number of operations per outage that may fail permanently although they were not
@@ -47,7 +49,7 @@ func (t *table) check(o options) error {
 	for _, results := range t.results {
 		for _, r := range results {
 			errs = append(errs, r.violations)
-			if r.subject.proxy != idemproxy {
+			if r.subject.proxy != idemproxy || r.fault.goesUnnoticed {
 				continue
 			}
 			name := t.library.name + " / " + r.fault.title + " / " + r.subject.title
