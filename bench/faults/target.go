@@ -19,6 +19,7 @@ var publishedMisses = map[position]int{
 	{stripeGo, "Traffic spike", holding}:                       6,
 	{azcore, "Service starts slowly", holding}:                 3,
 	{stripeGo, "Service starts slowly", holding}:               3,
+	{stripeGo, "Service restarts behind nginx", releasing}:     5,
 	{azcore, "Database restarts, with `health_path`", holding}: 1,
 	{stripeGo, "`kill -9` of the proxy", holding}:              2,
 	{stripeGo, "`kill -9` of the proxy", releasing}:            2,
