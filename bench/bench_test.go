@@ -101,6 +101,7 @@ func checkAllocations(t *testing.T, b *bench) {
 // allocsPerRequest returns the proxy's average number of heap allocations per request.
 func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 	t.Helper()
+	keepUpstreamBusy(t, s)
 	c := s.clients[0]
 	if err := c.connect(s.proxy.addr, time.Now().Add(5*time.Minute)); err != nil {
 		t.Fatal(err)
@@ -122,6 +123,21 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 	t.Logf("%s: %.1f", s.name, averages)
 	slices.Sort(averages)
 	return int(averages[1] + 0.5)
+}
+
+// keepUpstreamBusy leaves enough requests unanswered that the proxy renews no connections until the
+// test ends. Otherwise, a slower machine would renew more of them, and count more allocations.
+func keepUpstreamBusy(t *testing.T, s *subject) {
+	t.Helper()
+	for _, c := range newClients(plain + "?" + hangQuery)[:16] {
+		if err := c.connect(s.proxy.addr, time.Time{}); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(c.close)
+		if _, err := c.conn.Write(c.request); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
 // mallocs returns the proxy's total number of heap allocations.
