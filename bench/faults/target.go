@@ -17,6 +17,7 @@ type position struct {
 var publishedMisses = map[position]int{
 	{azcore, "Traffic spike", holding}:                         6,
 	{stripeGo, "Traffic spike", holding}:                       6,
+	{stripeGo, "Traffic spike", resending}:                     1,
 	{azcore, "Service starts slowly", holding}:                 3,
 	{stripeGo, "Service starts slowly", holding}:               3,
 	{stripeGo, "Service restarts behind nginx", releasing}:     5,
