@@ -125,8 +125,9 @@ func allocsPerRequest(t *testing.T, s *subject, send func(*client) error) int {
 	return int(averages[1] + 0.5)
 }
 
-// keepUpstreamBusy leaves enough requests unanswered that the proxy renews no connections until the
-// test ends. Otherwise, a slower machine would renew more of them, and count more allocations.
+// keepUpstreamBusy holds requests open until the test ends, which makes the proxy reuse its
+// upstream connections. With light traffic it opens new ones, so the allocation count would depend
+// on the machine's speed.
 func keepUpstreamBusy(t *testing.T, s *subject) {
 	t.Helper()
 	for _, c := range newClients(plain + "?" + hangQuery)[:16] {

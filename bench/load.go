@@ -15,9 +15,9 @@ import (
 // reopens upstream connections that were closed while the subject was idle.
 const rampTime = 300 * time.Millisecond
 
-// leadIn is how long the clients run before their request rate is measured. Reading the CPU times
-// leaves the proxy idle, so it treats the next requests as light traffic, and renews their
-// connections. That would distort the rate of a short round.
+// leadIn is the time at the start of a measurement that is excluded from the request rate. The
+// proxy is idle while its CPU time is read, and opens new upstream connections for the first
+// requests after a pause. Their cost would dominate the differences between short rounds.
 const leadIn = 10 * time.Millisecond
 
 // samples holds a subject's throughput and CPU time for each round, and the latency of every

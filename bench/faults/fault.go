@@ -32,6 +32,7 @@ const (
 	oneIn            = 20 // operations that lose their response or have a mishap
 )
 
+// healthPath is the setting that makes idemproxy probe the service's database check.
 const healthPath = "health_path: /health"
 
 // A fault is a row of the table.
