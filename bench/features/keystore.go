@@ -138,7 +138,7 @@ func (s *keyStore) copyOnlyEntry(n int) error {
 	}
 	defer keys.Close()
 
-	all, _, err := keys.List(ctx, driver.Free, "", 1000)
+	all, _, err := keys.List(ctx, driver.AllEntries, "", 1000)
 	if err != nil {
 		return err
 	}

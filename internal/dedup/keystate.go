@@ -22,21 +22,6 @@ func KeyStates() []KeyState {
 	return []KeyState{KeyInProgress, KeyUnknown, KeyCompleted, KeyUnreadable}
 }
 
-// EntryState returns the store state that corresponds to s. For any state not in KeyStates it
-// returns driver.Free, which matches all entries in a listing.
-func (s KeyState) EntryState() driver.State {
-	switch s {
-	case KeyInProgress:
-		return driver.Claimed
-	case KeyUnknown:
-		return driver.Unknown
-	case KeyCompleted, KeyUnreadable:
-		return driver.Recorded
-	default:
-		return driver.Free
-	}
-}
-
 // KeyStateOf returns the KeyState that corresponds to a store state.
 func KeyStateOf(s driver.State) KeyState {
 	return [...]KeyState{

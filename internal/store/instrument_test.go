@@ -31,7 +31,7 @@ func (s slowStore) Get(context.Context, driver.ID) (driver.Entry, error) {
 	return driver.Entry{}, s.err
 }
 
-func (s slowStore) List(context.Context, driver.State, string, int) ([]driver.Entry, string, error) {
+func (s slowStore) List(context.Context, driver.Filter, string, int) ([]driver.Entry, string, error) {
 	time.Sleep(time.Second)
 	return nil, "", s.err
 }
@@ -62,7 +62,7 @@ func TestInstrument(t *testing.T) {
 				}
 			}
 			_, _ = s.Get(t.Context(), "id")
-			_, _, _ = s.List(t.Context(), driver.Free, "", 1)
+			_, _, _ = s.List(t.Context(), driver.AllEntries, "", 1)
 			page := httptest.NewRecorder()
 			m.Handler().ServeHTTP(page, httptest.NewRequest("GET", "/metrics", nil))
 			for _, op := range []string{"claim", "renew", "complete", "release", "ping", "shared", "get", "list"} {

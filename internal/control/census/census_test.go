@@ -26,7 +26,7 @@ type slowStore struct {
 	failures     atomic.Int64 // number of upcoming calls to List that fail
 }
 
-func (s *slowStore) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s *slowStore) List(ctx context.Context, filter driver.Filter, cursor string, limit int) ([]driver.Entry, string, error) {
 	time.Sleep(pageTime)
 	if s.failures.Load() > 0 {
 		s.failures.Add(-1)
@@ -180,7 +180,7 @@ const longScan = 8 * time.Minute
 // A longScanStore takes longScan to scan. Every minute, a page has all of its unknown outcomes.
 type longScanStore struct{ driver.Store }
 
-func (s *longScanStore) List(ctx context.Context, filter driver.State, cursor string, _ int) (page []driver.Entry, next string, err error) {
+func (s *longScanStore) List(ctx context.Context, filter driver.Filter, cursor string, _ int) (page []driver.Entry, next string, err error) {
 	const perPage = 5 * time.Second // including the pause
 	time.Sleep(perPage / (pauseFactor + 1))
 	elapsed := time.Duration(len(cursor)+1) * perPage

@@ -33,7 +33,7 @@ func (c Census) scan(ctx context.Context, lease driver.Version, s state) (Summar
 
 	for failures := 0; failures < maxAttempts; {
 		start, pause := time.Now(), pollInterval
-		if page, next, err := c.Keys.List(ctx, driver.Unknown, cursor,
+		if page, next, err := c.Keys.List(ctx, driver.OnlyUnknown, cursor,
 			pageSize); errors.Is(err, driver.ErrInvalidCursor) {
 			cursor = "" // a version with another format has stored it
 		} else if err != nil {

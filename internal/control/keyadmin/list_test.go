@@ -17,7 +17,7 @@ type countingStore struct {
 	listed int
 }
 
-func (s *countingStore) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s *countingStore) List(ctx context.Context, filter driver.Filter, cursor string, limit int) ([]driver.Entry, string, error) {
 	page, next, err := s.Store.List(ctx, filter, cursor, limit)
 	s.listed += len(page)
 	return page, next, err

@@ -15,7 +15,7 @@ import (
 // A repeatingStore lists every entry twice, as Redis may.
 type repeatingStore struct{ driver.Store }
 
-func (s repeatingStore) List(ctx context.Context, filter driver.State, cursor string, limit int) ([]driver.Entry, string, error) {
+func (s repeatingStore) List(ctx context.Context, filter driver.Filter, cursor string, limit int) ([]driver.Entry, string, error) {
 	page, next, err := s.Store.List(ctx, filter, cursor, limit)
 	return slices.Repeat(page, 2), next, err
 }

@@ -197,7 +197,7 @@ const skipsPerRead = 16
 // the cursor is the number of the last entry examined. An entry that changes during the iteration
 // gets a higher number, so it may be returned again.
 func (s *Store) List(
-	ctx context.Context, filter driver.State, cursor string, limit int,
+	ctx context.Context, filter driver.Filter, cursor string, limit int,
 ) (page []driver.Entry, next string, err error) {
 	f, err := s.begin(ctx)
 	if err != nil {

@@ -75,7 +75,7 @@ func (s *Store) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
 // List implements driver.Store. A page consists of whole shards, and the cursor is the next shard's
 // index.
 func (s *Store) List(
-	ctx context.Context, filter driver.State, cursor string, limit int,
+	ctx context.Context, filter driver.Filter, cursor string, limit int,
 ) ([]driver.Entry, string, error) {
 	if err := driver.CheckOpen(ctx, s.ctx.Err() != nil); err != nil {
 		return nil, "", err

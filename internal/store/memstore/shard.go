@@ -63,7 +63,7 @@ func (s *shard) remove(d digest, it item) {
 }
 
 // list appends the entries that match filter to page. It also returns the number of items examined.
-func (s *shard) list(page []driver.Entry, filter driver.State) ([]driver.Entry, int) {
+func (s *shard) list(page []driver.Entry, filter driver.Filter) ([]driver.Entry, int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	now := s.now()

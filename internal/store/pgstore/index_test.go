@@ -20,7 +20,7 @@ func wantUnknownPages(t *testing.T, s *pgstore.Store, want int) {
 	t.Helper()
 	found, pages := 0, 0
 	for cursor := ""; pages == 0 || cursor != ""; pages++ {
-		page, next, err := s.List(t.Context(), driver.Unknown, cursor, 500)
+		page, next, err := s.List(t.Context(), driver.OnlyUnknown, cursor, 500)
 		if err != nil {
 			t.Fatal(err)
 		}

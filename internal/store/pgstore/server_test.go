@@ -30,7 +30,7 @@ func testOneRoundTrip(t *testing.T, server *testenv.PostgresServer) {
 		"reads": func() {
 			wantState(t, s, "other", driver.Free)
 			for range 2 {
-				if _, _, err := s.List(t.Context(), driver.Free, "", 10); err != nil {
+				if _, _, err := s.List(t.Context(), driver.AllEntries, "", 10); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -252,7 +252,7 @@ func testOtherPrefixes(t *testing.T, server *testenv.PostgresServer) {
 	for _, limit := range []int{2, 10} {
 		n := 0
 		for cursor, more := "", true; more; more = cursor != "" {
-			page, next, err := s.List(t.Context(), driver.Free, cursor, limit)
+			page, next, err := s.List(t.Context(), driver.AllEntries, cursor, limit)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -89,7 +89,7 @@ func TestClusterBehindOneAddress(t *testing.T) {
 func countEntries(t *testing.T, s driver.Store) (n int) {
 	t.Helper()
 	for cursor := ""; ; {
-		page, next, err := s.List(t.Context(), driver.Free, cursor, 100)
+		page, next, err := s.List(t.Context(), driver.AllEntries, cursor, 100)
 		must(t, err)
 		n += len(page)
 		if cursor = next; cursor == "" {

@@ -69,7 +69,7 @@ func TestCluster(t *testing.T) {
 	})
 	t.Run("there is no index", func(t *testing.T) {
 		s := open(t, c, "{tag}:", longTimeout) // not even if all keys share a slot
-		_, _, err := s.List(t.Context(), driver.Unknown, "", 10)
+		_, _, err := s.List(t.Context(), driver.OnlyUnknown, "", 10)
 		must(t, err)
 		wantNoIndex(t, s, "it is a Cluster")
 		if settings, _, _ := s.Inspect(t.Context()); !strings.Contains(fmt.Sprint(settings), "no index") || client.Exists(t.Context(), "{tag}:.unfinished").Val() != 0 {

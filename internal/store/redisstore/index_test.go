@@ -58,7 +58,7 @@ func (f *indexFixture) claim(n int) {
 func (f *indexFixture) list(cursor string, pages int) (ids []driver.ID, next string) {
 	f.t.Helper()
 	for range pages {
-		page, next, err := f.List(f.t.Context(), driver.Claimed, cursor, 10)
+		page, next, err := f.List(f.t.Context(), driver.OnlyClaimed, cursor, 10)
 		must(f.t, err)
 		for _, e := range page {
 			ids = append(ids, e.ID)

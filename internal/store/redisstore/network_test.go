@@ -140,7 +140,7 @@ func TestFlushedScriptsAreReloaded(t *testing.T) {
 	must(t, server.Client().ScriptFlush(t.Context()).Err())
 	mustSwap(t, s, id, c.Version(), newRecord("response"))
 	must(t, server.Client().ScriptFlush(t.Context()).Err())
-	page, _, err := s.List(t.Context(), driver.Free, "", 10)
+	page, _, err := s.List(t.Context(), driver.AllEntries, "", 10)
 	if err != nil || len(page) != 1 {
 		t.Fatalf("%d entries are listed, error %v", len(page), err)
 	}
@@ -164,7 +164,7 @@ func TestUnresponsiveServer(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		if _, _, err := s.List(t.Context(), driver.Free, "", 10); err == nil {
+		if _, _, err := s.List(t.Context(), driver.AllEntries, "", 10); err == nil {
 			t.Error("List succeeded while the server was paused")
 		}
 	}

@@ -67,7 +67,7 @@ func TestFull(t *testing.T) {
 	if exists(t, server, fresh) || exists(t, server, id) {
 		t.Fatal("a rejected or deleted entry exists")
 	}
-	if _, _, err := s.List(t.Context(), driver.Free, "", 10); err != nil {
+	if _, _, err := s.List(t.Context(), driver.AllEntries, "", 10); err != nil {
 		t.Fatalf("List: %v", err)
 	}
 	if denied, err := server.Client().Do(t.Context(), "acl", "log").Slice(); err != nil || len(denied) > 0 {
@@ -98,7 +98,7 @@ func TestForeignKeys(t *testing.T) {
 			t.Error("a foreign key was deleted")
 		}
 	}
-	if page, _, err := s.List(ctx, driver.Free, "", 100); err != nil || len(page) != 0 {
+	if page, _, err := s.List(ctx, driver.AllEntries, "", 100); err != nil || len(page) != 0 {
 		t.Errorf("List = %+v, %v; want no entries", page, err)
 	}
 }

@@ -316,7 +316,7 @@ func testClosed(s *tester) {
 func callAll(ctx context.Context, store driver.Store, id driver.ID) map[string]error {
 	_, _, swap := store.Swap(ctx, id, free, newClaim())
 	_, get := store.Get(ctx, id)
-	_, _, list := store.List(ctx, driver.Free, "", 10)
+	_, _, list := store.List(ctx, driver.AllEntries, "", 10)
 	return map[string]error{"Swap": swap, "Get": get, "List": list}
 }
 
@@ -337,7 +337,7 @@ func testForeignEntries(s *tester) {
 				s.Errorf("delete %.20q: got %v, want ErrUnreadable", raw, err)
 			}
 		}
-		if entries := s.list(driver.Free, 10); len(entries) != 0 {
+		if entries := s.list(driver.AllEntries, 10); len(entries) != 0 {
 			s.Errorf("List with %.20q: got %v, want no entries", raw, entries)
 		}
 	}

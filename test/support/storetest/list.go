@@ -8,7 +8,7 @@ import (
 )
 
 // list pages through List and returns all entries. It fails the test if an entry is listed twice.
-func (s *tester) list(filter driver.State, limit int) map[driver.ID]driver.Entry {
+func (s *tester) list(filter driver.Filter, limit int) map[driver.ID]driver.Entry {
 	s.Helper()
 	all := map[driver.ID]driver.Entry{}
 	for cursor := ""; ; {
@@ -43,12 +43,15 @@ func testList(s *tester) {
 	}
 	s.mustSwap(recorded, c.Version(), driver.Entry{State: driver.Recorded, Data: large})
 
-	for state, want := range map[driver.State][]driver.ID{
-		driver.Free: {claimed, unknown, recorded, expired}, driver.Claimed: {claimed}, driver.Unknown: {unknown, expired}, driver.Recorded: {recorded},
+	for filter, want := range map[driver.Filter][]driver.ID{
+		driver.AllEntries:   {claimed, unknown, recorded, expired},
+		driver.OnlyClaimed:  {claimed},
+		driver.OnlyUnknown:  {unknown, expired},
+		driver.OnlyRecorded: {recorded},
 	} {
-		got := s.list(state, 2)
+		got := s.list(filter, 2)
 		if len(got) != len(want) {
-			s.Errorf("state %d: got %d entries, want %d", state, len(got), len(want))
+			s.Errorf("filter %d: got %d entries, want %d", filter, len(got), len(want))
 		}
 		for _, id := range want {
 			e, data := got[id], "claim"
@@ -62,7 +65,7 @@ func testList(s *tester) {
 		}
 	}
 
-	if _, _, err := s.Store.List(s.Context(), driver.Free, "\x00 no cursor", 10); !errors.Is(err, driver.ErrInvalidCursor) {
+	if _, _, err := s.Store.List(s.Context(), driver.AllEntries, "\x00 no cursor", 10); !errors.Is(err, driver.ErrInvalidCursor) {
 		s.Errorf("List with an invalid cursor: got %v, want ErrInvalidCursor", err)
 	}
 }
@@ -85,7 +88,7 @@ func testListPagination(s *tester) {
 
 	cursor, pages := "", 0
 	for {
-		page, next, err := s.Store.List(s.Context(), driver.Claimed, cursor, 10)
+		page, next, err := s.Store.List(s.Context(), driver.OnlyClaimed, cursor, 10)
 		if err != nil {
 			s.Fatalf("List: %v", err)
 		}
