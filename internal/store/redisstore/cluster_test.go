@@ -67,6 +67,13 @@ func TestCluster(t *testing.T) {
 			}
 		}
 	})
+	t.Run("commands go straight to their master", func(t *testing.T) {
+		for i, node := range nodes {
+			if stats := node.Client().Info(t.Context(), "errorstats").Val(); strings.Contains(stats, "MOVED") {
+				t.Errorf("node %d has redirected commands:\n%s", i, stats)
+			}
+		}
+	})
 	t.Run("there is no index", func(t *testing.T) {
 		s := open(t, c, "{tag}:", longTimeout) // not even if all keys share a slot
 		_, _, err := s.List(t.Context(), driver.OnlyUnknown, "", 10)
@@ -157,11 +164,78 @@ func TestClusterLostReply(t *testing.T) {
 	waitForCluster(t, node, 1)
 	s := open(t, redisstore.Config{Addresses: []string{shim.Addr(), shim.Addr()}, PoolSize: 1}, prefix, longTimeout)
 	must(t, tryClaim(t.Context(), s))
+
+	// Only the store repeats a command, and it makes three attempts.
+	shim.LoseReplies("evalsha", 100)
+	if err := tryClaim(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 3 {
+		t.Fatalf("got %v and %d lost replies, want an error without ErrNotApplied and 3 lost replies", err, shim.Lost())
+	}
+	shim.LoseReplies("evalsha", 0)
+	must(t, tryClaim(t.Context(), s))
+
 	shim.Refuse() // makes every retry fail before it is sent
 	shim.LoseReplies("evalsha", 1)
-	if err := tryClaim(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 1 {
-		t.Fatalf("got %v and %d lost replies, want an error without ErrNotApplied and 1 lost reply", err, shim.Lost())
+	if err := tryClaim(t.Context(), s); err == nil || errors.Is(err, driver.ErrNotApplied) || shim.Lost() != 4 {
+		t.Fatalf("got %v and %d lost replies, want an error without ErrNotApplied and 4 lost replies", err, shim.Lost())
 	}
+}
+
+// awaitFailure waits until each of the nodes has marked some other node as failed.
+func awaitFailure(t *testing.T, nodes ...*testenv.RedisServer) {
+	t.Helper()
+	for _, node := range nodes {
+		node.Do("config", "set", "cluster-node-timeout", 2000)
+	}
+	for _, node := range nodes {
+		testenv.Eventually(t, "a node to be marked as failed", func() bool {
+			return strings.Contains(node.Client().ClusterNodes(t.Context()).Val(), "master,fail ")
+		})
+	}
+}
+
+// A master that has been replaced stays in the Cluster, without slots, until someone removes it.
+func TestClusterWithDeadMasterWithoutSlots(t *testing.T) {
+	t.Parallel()
+	nodes, c := startCluster(t)
+	dead, bus := startNode(t)
+	for _, node := range nodes {
+		node.Do("cluster", "meet", "127.0.0.1", portOf(dead), bus)
+	}
+	for _, node := range nodes {
+		waitForCluster(t, node, len(nodes)+1)
+		testenv.Eventually(t, "the handshake", func() bool {
+			return !strings.Contains(node.Client().ClusterNodes(t.Context()).Val(), "handshake")
+		})
+	}
+	dead.Kill()
+	awaitFailure(t, nodes...)
+
+	c.RequireNoeviction = true
+	s := open(t, c, prefix, longTimeout)
+	_, err := s.Check(t.Context())
+	must(t, err)
+	must(t, tryClaim(t.Context(), s))
+	if n := countEntries(t, s); n != 1 {
+		t.Errorf("got %d entries, want 1", n)
+	}
+}
+
+// The keys of a failed master must stay apart from the others, and provably free.
+func TestClusterWithFailedMaster(t *testing.T) {
+	t.Parallel()
+	nodes, c := startCluster(t)
+	nodes[0].Kill()
+	awaitFailure(t, nodes[1:]...)
+
+	s := open(t, c, prefix, longTimeout)
+	_, _ = s.Get(t.Context(), newID()) // loads the topology
+	var id driver.ID
+	testenv.Eventually(t, "an ID of the failed master", func() bool {
+		id = newID()
+		return s.Shard(id) == nodes[0].Addr()
+	})
+	_, _, err := s.Swap(t.Context(), id, driver.Version{}, newClaim())
+	wantNotApplied(t, err)
 }
 
 // go-redis tries the seed nodes in random order, so each store may begin with the hung one.
