@@ -63,14 +63,16 @@ func TestSpikeOnThreeWorkers(t *testing.T) {
 	}
 }
 
-// The service and the traffic are those of bench/faults.
+// The service and the traffic are those of bench/faults, whose counts depend on the machine. After
+// the first spike, each costs one rejection, which restores the limit. A larger service answers so
+// many requests early that the first two spikes can use up their misses too.
 func TestSeriesOfSpikes(t *testing.T) {
-	for _, workers := range []int{8, 64} {
+	for workers, maxLost := range map[int]int{8: costOfSpike + 2, 64: costOfSpike + 2 + 2*(maxMisses-1)} {
 		round := []phase{{1200 * ms, 4}, {6800 * ms, 0.18}}
 		s := service{workers: workers, queue: 3 * workers, work: 300 * ms, answersAt: 0.25}
 		got := trial{service: s, phases: slices.Repeat(round, 3), even: true}.run(t)
-		if got.lostPercent() > 2 || got.gaveUp > 0 {
-			t.Errorf("%d workers: got %+v, want at most 2%% lost", workers, got)
+		if got.lost > maxLost || got.gaveUp > 0 {
+			t.Errorf("%d workers: got %+v, want at most %d lost", workers, got, maxLost)
 		}
 	}
 }
