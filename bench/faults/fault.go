@@ -46,7 +46,6 @@ type fault struct {
 
 	inReadme       bool
 	losesNothing   bool // a later retry of every operation must succeed
-	goesUnnoticed  bool // the default probe passes during the outage, so failures have no limit
 	excusesNothing bool // the service doesn't fail, so no operation counts as in flight
 	spikes         bool
 	killsProxy     bool
@@ -73,7 +72,7 @@ var faults = []fault{
 	{title: "Workers reload", inject: inEachCell(reloadService), brief: true, excusesNothing: true},
 	{title: "Traffic spike", spikes: true, excusesNothing: true, inReadme: true},
 	{title: "Traffic spike, with `capacity`", spikes: true, remedy: fmt.Sprint("capacity: ", workers), losesNothing: true},
-	{title: "Database restarts", inject: restartDatabase, ownDatabase: true, goesUnnoticed: true, inReadme: true},
+	{title: "Database restarts", inject: restartDatabase, ownDatabase: true, inReadme: true},
 	{title: "Database restarts, with `health_path`", inject: restartDatabase, ownDatabase: true, remedy: healthPath, inReadme: true},
 	{title: "Proxy's store is slow", inject: inEachCell(slowStore), slowsStore: true, failsClosed: true},
 	{title: "Proxy's store restarts", inject: inEachCell(restartStore), failsClosed: true},
@@ -165,7 +164,7 @@ func (t *table) measure(ctx context.Context, index int, database *testenv.Postgr
 		}
 	}
 
-	outages, err := r.run(ctx, o.rounds, t.library.period)
+	outages, err := r.run(ctx, t.rounds, t.library.period)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", f.title, err)
 	}

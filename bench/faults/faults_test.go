@@ -202,6 +202,8 @@ func TestReportFailsAndKeepsPages(t *testing.T) {
 		{"Caddy", full, position{stripeGo, slow, retrying}, 50, 2, false, ""},
 		{"clients give up on a busy machine", short, position{stripeGo, kill, holding}, 50, 1, false, ""},
 		{"slow probe on a busy machine", short, position{stripeGo, database, holding}, lossLimit, 0, false, ""},
+		{"lost spike", short, position{stripeGo, "Traffic spike", holding}, 2 * rejectedInSpike, 0, true, "failed permanently"},
+		{"lost outage", short, position{stripeGo, "Database restarts", holding}, sentWithoutDatabase + 1, 0, true, "failed permanently"},
 		{"lost backlog", short, position{stripeGo, slow, holding}, lossLimit + 1, 0, true, "failed permanently"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -221,7 +223,7 @@ func TestReportFailsAndKeepsPages(t *testing.T) {
 			if test.failsAnyway {
 				baseline.failures = r.failures
 			}
-			tables := []*table{{library: c.library, faults: []fault{c.fault}, results: [][]result{{baseline, r}}}}
+			tables := []*table{{library: c.library, rounds: test.options.rounds, faults: []fault{c.fault}, results: [][]result{{baseline, r}}}}
 			wantError(t, report(tables, test.options), test.want)
 			for _, page := range pages {
 				text, err := os.ReadFile(page)

@@ -34,22 +34,33 @@ type options struct {
 // A table has a row for each fault and a column for each subject, of which the first is no proxy.
 type table struct {
 	library  *library
+	rounds   int // outages in each cell
 	faults   []fault
 	subjects []subject
 	results  [][]result // by row and column
 }
 
+// shortSpikes is the number of spikes with -short. A busy machine can make one of them costly.
+const shortSpikes = 3
+
 // tables returns the empty tables to measure.
 func (o options) tables() []*table {
-	faults := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return !strings.Contains(f.title, o.rows) })
+	selected := func(keep func(fault) bool) []fault {
+		return slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return !keep(f) || !strings.Contains(f.title, o.rows) })
+	}
+	withoutCaddy := []subject{direct, holding, releasing, resending}
+	all := selected(func(fault) bool { return true })
+	tables := []*table{
+		{library: stripeGo, rounds: o.rounds, faults: all, subjects: []subject{direct, retrying, holding, releasing, resending}},
+		{library: azcore, rounds: o.rounds, faults: all, subjects: withoutCaddy},
+	}
 	if o.short {
-		withoutSocket := slices.DeleteFunc(faults, func(f fault) bool { return f.socket })
-		return []*table{{library: stripeGo, faults: withoutSocket, subjects: []subject{direct, holding, releasing, resending}}}
+		tables = []*table{
+			{library: stripeGo, rounds: 1, faults: selected(func(f fault) bool { return !f.socket && !f.spikes }), subjects: withoutCaddy},
+			{library: stripeGo, rounds: shortSpikes, faults: selected(func(f fault) bool { return f.spikes }), subjects: withoutCaddy},
+		}
 	}
-	return []*table{
-		{library: stripeGo, faults: faults, subjects: []subject{direct, retrying, holding, releasing, resending}},
-		{library: azcore, faults: faults, subjects: []subject{direct, holding, releasing, resending}},
-	}
+	return slices.DeleteFunc(tables, func(t *table) bool { return len(t.faults) == 0 })
 }
 
 func main() {
@@ -62,7 +73,7 @@ func main() {
 	} else {
 		var o options
 		flag.IntVar(&o.rounds, "rounds", 3, "number of outages in each cell")
-		flag.BoolVar(&o.short, "short", false, "run one round without Caddy, the socket, and the second library, don't wait for leases to expire, and tolerate a busy machine")
+		flag.BoolVar(&o.short, "short", false, "run one outage or three spikes, without Caddy, the socket, and the second library, don't wait for leases to expire, and tolerate a busy machine")
 		flag.BoolVar(&o.write, "write", false, "update the tables in "+readme+", "+guarantees+" and "+details)
 		flag.StringVar(&o.rows, "rows", "", "run only the rows whose titles contain this text")
 		flag.Parse()
@@ -81,10 +92,8 @@ func run(ctx context.Context, o options) (err error) {
 		return errors.New("usage: faults [-rounds N] [-rows TEXT] [-short] [-write], with at least one round")
 	case o.write && (o.short || o.rows != ""):
 		return errors.New("-write needs the full tables, so it cannot be combined with -short or -rows")
-	case len(o.tables()[0].faults) == 0:
+	case len(o.tables()) == 0:
 		return fmt.Errorf("no row's title contains %q", o.rows)
-	case o.short:
-		o.rounds = 1
 	}
 	if o.version, err = testenv.SourceVersion(); err != nil {
 		return err

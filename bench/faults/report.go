@@ -22,11 +22,11 @@ const (
 // none.
 func report(tables []*table, o options) error {
 	var errs []error
-	text := fmt.Sprintf("Outages in each cell: %d.", o.rounds)
+	var text string
 	if !o.short {
-		text += fmt.Sprintf(" Versions: idemproxy %s, Caddy %s.", o.version, firstWord(caddy.program, "version"))
+		text = fmt.Sprintf("Outages in each cell: %d. Versions: idemproxy %s, Caddy %s.\n",
+			o.rounds, o.version, firstWord(caddy.program, "version"))
 	}
-	text += "\n"
 	for _, t := range tables {
 		errs = append(errs, t.check(o))
 		for _, r := range slices.Concat(t.results...) {

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"time"
 )
 
 // A position identifies a cell in the tables.
@@ -12,36 +13,50 @@ type position struct {
 	subject subject
 }
 
-// publishedMisses holds the number of operations per outage by which a cell may miss the target.
-// The section "Known misses" of README.md in this directory must explain each entry.
-var publishedMisses = map[position]int{
-	{azcore, "Traffic spike", holding}:                         6,
-	{stripeGo, "Traffic spike", holding}:                       6,
-	{stripeGo, "Traffic spike", resending}:                     1,
-	{azcore, "Service starts slowly", holding}:                 3,
-	{stripeGo, "Service starts slowly", holding}:               3,
-	{stripeGo, "Service restarts behind nginx", releasing}:     5,
-	{azcore, "Database restarts, with `health_path`", holding}: 1,
-	{stripeGo, "`kill -9` of the proxy", holding}:              2,
-	{stripeGo, "`kill -9` of the proxy", releasing}:            2,
-	{stripeGo, "`kill -9` of the proxy", resending}:            2,
-}
+// The limits below are numbers of operations per outage. Each follows from the design of the proxy
+// or of the client. If a run exceeds one, fix the cause instead of raising the limit.
+const (
+	// Two rejections teach the proxy a limit, and four more can correct it.
+	rejectedInSpike = 2 + 4
+	// A resend doesn't wait for that limit, and stripe-go gives up after three rejections.
+	resentInSpike = rejectedInSpike / 3
+	// The backlog's first key reaches a service that is still starting. So do the keys that arrive
+	// in the 100 ms for which the proxy waits for a probe.
+	sentBeforeStart = 1 + int(100*time.Millisecond/interval)
+	// A 500 makes no key wait, so the next key can arrive before its probe has failed.
+	sentDuringProbe = 1
+	// Where the proxy only passes errors on, stripe-go's random delay of up to 250 ms decides which
+	// operations outlast the outage.
+	decidedByJitter = int(250 * time.Millisecond / interval)
+	// stripe-go can give up after 1.25 s, and a killed proxy may take 350 ms to start again.
+	outlastedByRestart = int((restartDelay + 350*time.Millisecond - 1250*time.Millisecond) / interval)
+	// The default probe passes, so every key of the outage and of the database's start gets a 500.
+	sentWithoutDatabase = int((databaseDowntime + 500*time.Millisecond) / interval)
 
-// lossLimit is the number of operations per outage that may fail permanently although they were not
-// in flight. The limit is half a second of traffic, which gives the proxy time to detect an outage
-// on a busy machine. An undetected outage lasts at least two seconds, so it exceeds the limit. The
-// limit also applies with -short. If the fault is in the proxy or its store, the limit is zero; see
-// cell.violation.
-const lossLimit = rate / 2
+	// lossLimit applies to the operations that fail permanently although they were not in flight,
+	// also with -short. It is half a second of traffic, which gives the proxy time to detect an
+	// outage on a busy machine. An undetected outage lasts at least two seconds, so it exceeds the
+	// limit. If the fault is in the proxy or its store, the limit is zero; see cell.violation.
+	lossLimit = rate / 2
+)
 
-// lossLimit returns the limit for f. A busy machine delays the rejections from which the proxy
-// learns, so with -short, a spike may lose half of the 60 operations that it would lose without a
-// limit.
-func (f fault) lossLimit(o options) int {
-	if f.spikes && o.short {
-		return 30
-	}
-	return lossLimit
+// knownMisses holds the cells that may miss the target, and their limits. The section "Known
+// misses" of README.md in this directory must explain each entry.
+var knownMisses = map[position]int{
+	{azcore, "Traffic spike", holding}:                         rejectedInSpike,
+	{stripeGo, "Traffic spike", holding}:                       rejectedInSpike,
+	{stripeGo, "Traffic spike", resending}:                     resentInSpike,
+	{azcore, "Service starts slowly", holding}:                 sentBeforeStart,
+	{stripeGo, "Service starts slowly", holding}:               sentBeforeStart,
+	{stripeGo, "Service restarts behind nginx", releasing}:     decidedByJitter,
+	{azcore, "Database restarts", holding}:                     sentWithoutDatabase,
+	{stripeGo, "Database restarts", holding}:                   sentWithoutDatabase,
+	{stripeGo, "Database restarts", releasing}:                 decidedByJitter,
+	{stripeGo, "Database restarts", resending}:                 decidedByJitter,
+	{azcore, "Database restarts, with `health_path`", holding}: sentDuringProbe,
+	{stripeGo, "`kill -9` of the proxy", holding}:              outlastedByRestart,
+	{stripeGo, "`kill -9` of the proxy", releasing}:            outlastedByRestart,
+	{stripeGo, "`kill -9` of the proxy", resending}:            outlastedByRestart,
 }
 
 // check returns the violations in t, and an error for each cell in which idemproxy failed too many
@@ -51,17 +66,17 @@ func (t *table) check(o options) error {
 	for _, results := range t.results {
 		for _, r := range results {
 			errs = append(errs, r.violations)
-			if r.subject.proxy != idemproxy || r.fault.goesUnnoticed {
+			if r.subject.proxy != idemproxy {
 				continue
 			}
 			name := t.library.name + " / " + r.fault.title + " / " + r.subject.title
-			if limit := r.fault.lossLimit(o) * o.rounds; r.lost > limit {
+			known := knownMisses[position{t.library, r.fault.title, r.subject}]
+			if limit := max(lossLimit, known) * t.rounds; r.lost > limit {
 				errs = append(errs, fmt.Errorf("%s: %d operations that were not in flight failed permanently, and the limit is %d", name, r.lost, limit))
 			}
-			limit := publishedMisses[position{t.library, r.fault.title, r.subject}] * o.rounds
+			limit := known * t.rounds
 			if n := r.misses(results[0]); n > limit && !o.short {
-				errs = append(errs, fmt.Errorf("%s: the target was missed by %d, and the limit is %d; "+
-					"fix the cause, or explain it in %s and add it to publishedMisses", name, n, limit, details))
+				errs = append(errs, fmt.Errorf("%s: the target was missed by %d, and the limit is %d", name, n, limit))
 			}
 		}
 	}
