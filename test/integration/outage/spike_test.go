@@ -1,6 +1,7 @@
 package outage
 
 import (
+	"flag"
 	"fmt"
 	"net/http"
 	"slices"
@@ -11,6 +12,8 @@ import (
 	"idemproxy/test/e2e/harness"
 	"idemproxy/test/support/testenv"
 )
+
+var idle = flag.Bool("idle", false, "also run the tests whose counts hold only on an idle machine")
 
 // The service of a spike runs this many payments at a time, and has no queue.
 const (
@@ -28,12 +31,14 @@ func TestSpikeWithDefaults(t *testing.T) {
 		maxPercent float64
 	}{
 		{"worker pool", startWorkerPool, 1, 5},
-		// About 5% is usual, but an instance sometimes gives up its limit because the others have
-		// taken its share. Package backlog tests a tighter median in virtual time.
-		{"three instances", startWorkerPool, 3, 35},
+		// An instance sometimes gives up its limit because the others have taken its share.
+		{"three instances", startWorkerPool, 3, 15},
 		{"limit_conn", startBehindLimitConn, 1, 5},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.instances > 1 && !*idle {
+				t.Skip("needs -idle; package backlog tests this spike in virtual time")
+			}
 			var lost []float64
 			for range 3 {
 				lost = append(lost, percentLostInSpike(t, c.start, c.instances))
