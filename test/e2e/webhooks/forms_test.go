@@ -1,6 +1,8 @@
 package webhooks
 
 import (
+	"io"
+	"net/http"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
@@ -19,6 +21,33 @@ func TestTwilio(t *testing.T) {
 	for _, ev.note = range []string{"", "sent", "delivered"} {
 		e.SendAndReplay(t, ev.next(), 200)
 		e.wantHandled(t, 1)
+	}
+}
+
+func TestMislabeledFailureIsRedelivered(t *testing.T) {
+	t.Parallel()
+	e := startWith(t, sender{}, allRoutes(t))
+	for _, failure := range []struct{ contentType, body string }{
+		{"text/html; charset=iso-8859-1", "失败"},
+		{"text/html; charset=gbk", "失败"},
+		{"text/html; charset=utf-8", "\xca\xa7\xb0\xdc"}, // the same word in GBK
+		{"text/plain", "\xca\xa7\xb0\xdc"},
+		{"text/html; charset=iso-8859-1", "échec"},
+		{"text/plain; charset=utf-8", "\xe9chec"},
+	} {
+		req := harness.Request{Target: "/webhooks/alipay", Header: []string{formType}, Body: "notify_id=" + harness.NewKey()}
+		e.upstream.SetHandler(func(w http.ResponseWriter, _ *harness.UpstreamRequest) {
+			w.Header().Set("Content-Type", failure.contentType)
+			io.WriteString(w, failure.body)
+		})
+		e.Send(t, req).WantFresh(t, 200)
+
+		e.upstream.SetHandler(harness.Text(200, "success"))
+		e.Send(t, req)
+		if res := e.Send(t, req); string(res.Body) != "success" {
+			t.Errorf("after %q, got %q, want the redelivery's response", failure, res.Body)
+		}
+		e.upstream.WantBodyExecutions(t, req.Body, 2)
 	}
 }
 
