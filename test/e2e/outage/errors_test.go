@@ -200,6 +200,31 @@ func TestProtocolErrorStartsProbe(t *testing.T) {
 	s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
 }
 
+func TestOutageBehindGraphQLGatewayIsListedAndStartsProbe(t *testing.T) {
+	for name, body := range map[string]string{
+		"Apollo's gateway": `{"errors":[{"message":"connect ECONNREFUSED","extensions":{"code":"INTERNAL_SERVER_ERROR"}}],"data":{"pay":null}}`,
+		"its subgraph":     `{"errors":[{"message":"down","path":["pay"],"extensions":{"code":"DOWNSTREAM_SERVICE_ERROR"}}],"data":null}`,
+		"Apollo's router":  `{"data":null,"errors":[{"message":"HTTP fetch failed","path":[],"extensions":{"code":"SUBREQUEST_HTTP_ERROR"}}]}`,
+		"redacted":         `{"data":null,"errors":[{"message":"Subgraph errors redacted","path":[]}]}`,
+		"Hasura":           `{"errors":[{"message":"connection error","extensions":{"path":"$","code":"postgres-error"}}]}`,
+		"graphql-php":      `{"errors":[{"message":"Internal server error","locations":[{"line":1,"column":12}],"path":["pay"]}]}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := start(t, harness.Config{Routes: holdRoute, OutageTimeout: patient, Upstream: healthPath})
+			s.SetProbeHandler(serverError)
+			failed := s.newPayment(harness.Text(200, body))
+			first := s.Send(t, failed).WantFresh(t, 200)
+			if got := len(s.ListKeys(t, "failed=true")); got != 1 {
+				t.Fatalf("got %d failed keys, want 1", got)
+			}
+			s.wantNewKeyToWait(t, s.newPayment(), func() { s.SetProbeHandler(nil) })
+			s.Send(t, failed).WantReplayOf(t, first)
+			s.WantBodyExecutions(t, failed.Body, 1)
+		})
+	}
+}
+
 func TestVisitorsProtocolErrorsDelayNobody(t *testing.T) {
 	for name, settings := range map[string]string{"without health_path": "", "with health_path": healthPath} {
 		t.Run(name, func(t *testing.T) {
