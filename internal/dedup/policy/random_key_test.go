@@ -14,16 +14,21 @@ func TestKeyIsRandom(t *testing.T) {
 		"01JGFJJZ000YV8T3W5K6Q9M2XA":                             true,
 		Key(rand.Text()):                                         true,
 
-		"":                                       false,
-		"order-1001":                             false,
-		"3f2b8c1e-9d4a-5e7b-a1c5-0b6d2e8f7a93":   false, // version 5 is a hash
-		"3f2b8c1e-9d4a-1e7b-a1c5-0b6d2e8f7a93":   false, // version 1 is a time
-		"3f2b8c1e-9d4a-4e7b-c1c5-0b6d2e8f7a93":   false, // another variant
-		"3f2b8c1e-9d4a-4e7b-a1c5-0b6d2e8f7a93-1": false,
-		"3f2b8c1e9d4a4e7ba1c50b6d2e8f7a93":       false, // could be MD5
-		"00000000000000000000001001":             false,
-		"01012027000000000000001001":             false,
-		"ORDER000000000000000001001":             false,
+		"":                                             false,
+		"order-1001":                                   false,
+		"3f2b8c1e-9d4a-5e7b-a1c5-0b6d2e8f7a93":         false, // version 5 is a hash
+		"3f2b8c1e-9d4a-1e7b-a1c5-0b6d2e8f7a93":         false, // version 1 is a time
+		"3f2b8c1e-9d4a-4e7b-c1c5-0b6d2e8f7a93":         false, // another variant
+		"3f2b8c1e-9d4a-4e7b-a1c5-0b6d2e8f7a93-1":       false,
+		"3f2b8c1e9d4a4e7ba1c50b6d2e8f7a93":             false, // could be MD5
+		"pay-3f2b8c1e9d4a4e7ba1c50b6d2e8f7a93":         false,
+		"{3f2b8c1e-9d4a-4e7b-a1c5-0b6d2e8f7a93}":       false,
+		"3f2b8c1e-9d4a-4e7b-a1c5-0b6d2e8f7a9g":         false,
+		"3f2b8c1e_9d4a_4e7b_a1c5_0b6d2e8f7a93":         false,
+		"3f2b8c1e-9d4a-4e7b-a1c5-0b6d2e8f7a93-order-1": false,
+		"00000000000000000000001001":                   false,
+		"01012027000000000000001001":                   false,
+		"ORDER000000000000000001001":                   false,
 	} {
 		if got := key.isRandom(); got != want {
 			t.Errorf("%q: got %t, want %t", key, got, want)
