@@ -79,6 +79,16 @@ func TestBinarySecretThatBeginsLikeText(t *testing.T) {
 	up.WantExecutions(t, 1)
 }
 
+func TestSecretThatEndsInBlankLine(t *testing.T) {
+	forEachEditor(t, func(t *testing.T, save func(string) string) {
+		secret := strings.Repeat("s", 32)
+		up, p := harness.StartWithUpstream(t, harness.MemoryStore(), harness.Created,
+			fmt.Sprintf("  - {name: pay, path: /, identity: {jwt: {claim: sub, secret_file: %q}}}", save(secret+"\n\n")))
+		p.SendAndReplay(t, bearerRequest(hmacToken(t, secret), harness.NewKey()), 201)
+		up.WantExecutions(t, 1)
+	})
+}
+
 func TestSavedCertificates(t *testing.T) {
 	forEachEditor(t, func(t *testing.T, save func(string) string) {
 		read := func(file string) string {
