@@ -3,6 +3,7 @@ package smoke
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -47,6 +48,18 @@ type releasedEntry struct {
 	// large means that the body is stored in parts, which takes over 1 MiB. Gzip can't shrink
 	// encrypted parts, so only test/integration/compat covers those.
 	large bool
+	// strangers holds header lines. With any one of them in place of its own, the request must be
+	// rejected, because the record describes its sender.
+	strangers []string
+}
+
+// withHeader returns the entry's request with line in place of the header of the same name.
+func (e releasedEntry) withHeader(line string) harness.Request {
+	name, _, _ := strings.Cut(line, ":")
+	req := e.request
+	req.Header = slices.DeleteFunc(slices.Clone(req.Header), func(h string) bool { return strings.HasPrefix(h, name+":") })
+	req.Header = append(req.Header, line)
+	return req
 }
 
 // wantReplay checks that got is the same as the replay that the snapshot's writer sent.
@@ -117,11 +130,17 @@ func releasedEntries() []releasedEntry {
 			respond: reply(200, "saved", "Set-Cookie: theme=dark; Path=/"), guessable: true,
 		},
 
-		// A key that can be guessed, whose record has digests of the host and the login.
+		// Keys that can be guessed, whose records have digests of the host and the login.
 		{
 			name: "sender", respond: reply(201, "paid 1008"),
 			request: post("/signup", "order-1008", "5 EUR",
 				"X-Forwarded-Host: shop.example", "Origin: https://shop.example", "X-Api-Key: k1", "Cookie: "+session),
+			strangers: []string{"X-Forwarded-Host: other.example", "X-Api-Key: k2"},
+		},
+		{
+			name: "sender with a session", respond: reply(201, "paid 1009"),
+			request:   post("/signup", "order-1009", "5 EUR", "X-Forwarded-Host: shop.example", "Cookie: _ga=1; "+session),
+			strangers: []string{"X-Forwarded-Host: other.example", "Cookie: _ga=1; session=fedcba9876543210"},
 		},
 
 		// Cookies on a route that identifies clients only by a form's token.

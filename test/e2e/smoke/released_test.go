@@ -80,6 +80,9 @@ func verifySnapshot(t *testing.T, store snapshotStore, encoding string, s snapsh
 		t.Run(e.name, func(t *testing.T) {
 			before := len(up.Requests())
 			e.wantReplay(t, p.Send(t, e.request), want)
+			for _, line := range e.strangers {
+				p.Send(t, e.withHeader(line)).WantRejected(t, 409, "replay_scope")
+			}
 			up.WantExecutions(t, before)
 		})
 	}
