@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-commit=5134208f0ab26592374ecf0e16d2afcf7e397dc6
-version=1.0.0
+commit=21d3d0489656591bd30dcea01bdb060cb4ab9d5e
+version=1.1.0
 export TEST_PROGRAM=$PWD/bin/idemproxy TEST_OLD_PROGRAM=$PWD/.cache/compat/idemproxy-$commit
 
 if [ ! -x "$TEST_OLD_PROGRAM" ]; then

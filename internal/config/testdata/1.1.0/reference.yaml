@@ -38,7 +38,7 @@ upstream:
   url: http://127.0.0.1:3000 # http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
   health_path: ""            # such as /health, which should check the database; new keys wait while it fails; "" = /, none = no probes
   response_timeout: 5m       # for guarded requests; a timeout leaves an unknown outcome
-  capacity: 0                # new keys to forward at a time; others wait for up to 30s; 0 means no limit
+  capacity: 0                # new keys to forward at a time; others wait for up to 30s; 0 learns a limit in a spike
   keep_alive: true           # reuse upstream connections; set to false for legacy servers
   max_idle_conns: 256        # idle keep-alive connections to retain in each pool
   max_connection_age: 10s    # an older connection gets no new requests; 0 means no limit
@@ -56,9 +56,10 @@ limits:                      # requests that exceed either limit get 503 overloa
                              # 0 = a quarter of the container's memory, at most 256 MiB
 
 store:
-  type: memory               # memory: single instance, lost on restart; file: single instance, on local disk;
-                             # redis and postgres: shared by all instances
-  key_prefix: "idem:"        # must be unique for each service and environment that shares a Redis or PostgreSQL store
+  type: file                 # required, with no default. redis and postgres: shared by all instances;
+                             # file: single instance, on local disk; memory: single instance, lost on restart
+  # key_prefix: "SERVICE:ENVIRONMENT:" # required with Redis, or PostgreSQL's default table. If the service
+                             # has already run on that store without a prefix, write "idem:" to keep its keys
   timeout: 2s                # per store operation
   memory:
     max_entries: 200000      # when full, new keys get 503; unexpired entries are never evicted
@@ -92,8 +93,8 @@ store:
       server_name: ""        # "" = the host in the URL
     connect_timeout: 5s      # for TCP, TLS and authentication, in the background; store.timeout still applies
     pool_size: 0             # maximum connections per server; 0 = 64
-    wait_replicas: 0         # replicas that must acknowledge each claim and record
-    require_noeviction: false # true (recommended): fail at startup, and reject new keys, if Redis may evict claims
+    # wait_replicas: 1       # replicas that must acknowledge each claim and record; unset = those that keep up, 0 = none
+    require_noeviction: true # refuse to begin enforcing, and reject new keys, if Redis may evict claims
     eviction_policy: ""      # set to noeviction if your provider guarantees it but Redis does not report it
   postgres:
     url: ""                  # postgres://[user[:password]@]host[:port]/database[?sslmode=verify-full]
@@ -176,7 +177,7 @@ routes:
       enabled: true
       parts: [method, path, query, body]
       body: auto             # auto: forms by field and file, others bytewise | json: also JSON by value | exact: always bytewise
-                             # xml: also XML without its ignored parts; see docs/guides/xml.md
+                             # xml: also XML without its ignored parts; see docs/guides/legacy.md#soap-and-xml-rpc
       headers: []            # additional headers that must match
       cookies: []            # cookies that must match, such as [PHPSESSID]
       ignore: []             # form fields to ignore, such as [token, "*.x"]; with body: json, also JSON pointers,
@@ -185,7 +186,7 @@ routes:
 
     # Responses
     replay_scope_headers: [Authorization] # a replay requires the same values (for a verified token, the same client);
-                             # [] = the key and fingerprint are sufficient
+                             # [] = no credentials are compared, not even a login cookie
     replay_auth:             # called with the client's headers before each replay; 2xx allows it
       url: ""                # "" = disabled
       timeout: 5s
@@ -196,6 +197,7 @@ routes:
                              # or [{header: grpc-status, equals: 8}]; read docs/reference/rules.md first
     # error_if: []           # values that make a 2xx count as a 500, such as [{json: /error}], [{xml: //fault}],
                              # [{body_matches: ^ERROR}], or [{body_not_matches: ^OK}]
+                             # omitted = list the server errors of gRPC, JSON-RPC, and GraphQL as failed; [] = none
     unknown_statuses: [502, 503, 504]     # gateway errors that may hide an executed request; see on_unknown_outcome
                              # [] = record them like any other response
     drop_response_headers: []             # delivered, but not recorded, such as [Set-Cookie]
@@ -207,7 +209,7 @@ routes:
     errors:
       format: problem        # RFC 9457 | simple: {"error": …, "code": …}
       codes: {}              # custom error codes, such as {key_reuse: IDEMPOTENCY_CONFLICT}
-      # page_file: /etc/idemproxy/error.html # your own error page for browsers (docs/guides/error-pages.md)
+      # page_file: /etc/idemproxy/error.html # your own error page for browsers (docs/reference/errors.md#browsers)
     max_request_body: 1MiB   # larger requests get 413
     # record_response: full  # full | status: store and replay only the status code
     max_response_body: 1MiB  # larger responses are delivered but cannot be replayed
@@ -236,7 +238,7 @@ routes:
                              # at-least-once: like release, and any 5xx also releases the key
                              # resend: forward the retry to a service that deduplicates; see docs/guides/exactly-once.md
                              # reconcile: like hold, but a retry looks the operation up by its reference
-    # reconcile:             # read the checklist in docs/guides/reconciliation.md first
+    # reconcile:             # read the checklist in docs/guides/exactly-once.md#checklist first
     #   url: /payments?ref={reference} # GET on the upstream; may contain the route's wildcards
     #   items: /data         # JSON pointer to an object or array; default: the whole body
     #   match: /payment_ref  # JSON pointer to the item's field that must equal the reference

@@ -42,7 +42,7 @@ limits:
   max_concurrent: 1024
   max_buffered_bytes: "0"
 store:
-  type: memory
+  type: file
   key_prefix: "idem:"
   timeout: 2s
   memory:
@@ -74,8 +74,7 @@ store:
       server_name: ""
     connect_timeout: 5s
     pool_size: 0
-    wait_replicas: 0
-    require_noeviction: false
+    require_noeviction: true
     eviction_policy: ""
   postgres:
     url: ""
