@@ -37,6 +37,8 @@ type result struct {
 	format         func(float64) string
 }
 
+func (r result) ratio() float64 { return r.cost / r.baseline }
+
 // cpuResult returns a result that compares CPU times.
 func cpuResult(cost, baseline time.Duration) result {
 	return result{cost.Seconds(), baseline.Seconds(), formatSeconds}
@@ -48,8 +50,15 @@ func bytesResult(cost, baseline float64) result { return result{cost, baseline, 
 const tableHeader = "| Feature | Size | Cost | Baseline | Baseline cost | Ratio |\n| --- | --- | --- | --- | --- | --- |\n"
 
 func tableRow(f feature, size int, r result) string {
-	return fmt.Sprintf("| %s | %d %s | %s | %s | %s | %.1f |\n",
-		f.title, size, f.unit, r.format(r.cost), f.baseline, r.format(r.baseline), r.cost/r.baseline)
+	return fmt.Sprintf("| %s | %d %s | %s | %s | %s | %s |\n",
+		f.title, size, f.unit, r.format(r.cost), f.baseline, r.format(r.baseline), formatRatio(r.ratio()))
+}
+
+func formatRatio(ratio float64) string {
+	if ratio < 1 {
+		return fmt.Sprintf("%.2f", ratio)
+	}
+	return fmt.Sprintf("%.1f", ratio)
 }
 
 func formatSeconds(s float64) string {

@@ -15,13 +15,12 @@ import (
 func keyFeatures() []feature {
 	const (
 		list     = "`keys list --failed`, 10 failures, "
-		fullScan = "a listing that reads every key"
 		creation = "the requests that created the keys"
 	)
 	features := []feature{
 		{"failed-postgres", list + "PostgreSQL", 20_000, "keys", "the failures alone", failedAgainstFailuresAlone},
-		{"failed-redis", list + "Redis", 20_000, "keys", fullScan, failedAgainstFullScan(redisKeys)},
-		{"failed-file", list + "file store", 20_000, "keys", fullScan, failedAgainstFullScan(fileKeys)},
+		{"failed-redis", list + "Redis", 20_000, "keys", "a bare `SCAN`", failedAgainstBareScan},
+		{"failed-file", list + "file store", 20_000, "keys", "a listing that reads every key", failedAgainstFullScan},
 		{"failed-download", list + "bytes from Redis", 400, "responses of 90 kB", "as many small responses", failedDownload},
 	}
 	for _, s := range []struct {
@@ -79,14 +78,33 @@ func failedAgainstFailuresAlone(l *lab, size int) (result, error) {
 	return l.compare(1, full.listFailed, empty.listFailed)
 }
 
-func failedAgainstFullScan(start startKeyStore) func(*lab, int) (result, error) {
-	return func(l *lab, size int) (result, error) {
-		s, err := withFailures(l, start, size, smallResponse)
-		if err != nil {
-			return result{}, err
-		}
-		return l.compare(1, s.listFailed, func() error { return s.list(0, "--older-than", "1000h") })
+// failedAgainstBareScan compares the listing with fetching only the names of all keys.
+func failedAgainstBareScan(l *lab, size int) (result, error) {
+	s, err := withFailures(l, redisKeys, size, smallResponse)
+	if err != nil {
+		return result{}, err
 	}
+	scan := func() error {
+		const pageSize = 500 // as in `keys list`
+		keys := s.redis.Scan(l.ctx, 0, "idem:*", pageSize).Iterator()
+		found := 0
+		for keys.Next(l.ctx) {
+			found++
+		}
+		if keys.Err() == nil && found < size {
+			return fmt.Errorf("SCAN found %d keys, want at least %d", found, size)
+		}
+		return keys.Err()
+	}
+	return l.compare(1, s.listFailed, func() error { return l.counted(scan) })
+}
+
+func failedAgainstFullScan(l *lab, size int) (result, error) {
+	s, err := withFailures(l, fileKeys, size, smallResponse)
+	if err != nil {
+		return result{}, err
+	}
+	return l.compare(1, s.listFailed, func() error { return s.list(0, "--older-than", "1000h") })
 }
 
 func failedDownload(l *lab, size int) (result, error) {

@@ -1,9 +1,10 @@
 // Command features measures what each of idemproxy's features costs, at two sizes a factor of ten
-// apart, and prints a table. It drives the real binary as a user does. See the README in this
-// directory.
+// apart, and prints a table. It drives the real binary as a user does, and fails if a cost has
+// doubled relative to its baseline. See the README in this directory.
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -13,6 +14,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"syscall"
 
 	"idemproxy/test/support/testenv"
@@ -57,18 +59,26 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 		return err
 	}
 
+	return printTable(ctx, out, *program, chosen, *scale)
+}
+
+// printTable measures the features and prints their rows. Its error names each ratio that has
+// doubled.
+func printTable(ctx context.Context, out io.Writer, program string, chosen []feature, scale float64) error {
 	fmt.Fprint(out, tableHeader)
+	var doubled []error
 	for _, f := range chosen {
-		small := max(1, int(float64(f.size)**scale))
+		small := max(1, int(float64(f.size)*scale))
 		for _, size := range []int{small, 10 * small} {
-			r, err := measure(ctx, *program, f, size)
+			r, err := measureRow(ctx, program, f, size)
 			if err != nil {
 				return fmt.Errorf("%s, %d %s: %w", f.name, size, f.unit, err)
 			}
 			fmt.Fprint(out, tableRow(f, size, r))
+			doubled = append(doubled, checkRatio(f, size, r))
 		}
 	}
-	return nil
+	return errors.Join(doubled...)
 }
 
 // choose returns the features whose names match a regular expression.
@@ -88,6 +98,26 @@ func choose(only string) (chosen []feature, err error) {
 		return nil, fmt.Errorf("-only: no feature matches %q; the names are %v", only, names)
 	}
 	return chosen, nil
+}
+
+// measureRow is like measure, but if the ratio seems to have doubled, it returns the median of three
+// results. One disturbed measurement therefore can't fail the run.
+func measureRow(ctx context.Context, program string, f feature, size int) (result, error) {
+	first, err := measure(ctx, program, f, size)
+	if err != nil || checkRatio(f, size, first) == nil {
+		return first, err
+	}
+
+	results := []result{first}
+	for range 2 {
+		r, err := measure(ctx, program, f, size)
+		if err != nil {
+			return result{}, err
+		}
+		results = append(results, r)
+	}
+	slices.SortFunc(results, func(a, b result) int { return cmp.Compare(a.ratio(), b.ratio()) })
+	return results[1], nil
 }
 
 // measure measures a feature at one size, with its own processes and files.
