@@ -30,9 +30,7 @@ func TestWaitingKeysOutlastStopDuringSpike(t *testing.T) {
 	for _, k := range []kind{killed, terminated, paused} {
 		t.Run(string(k), func(t *testing.T) {
 			r := run(t, fourfoldSpike(k.at(5500*ms, 6500*ms)))
-			r.wantFew("are blocked although they were never sent", 0, func(op *operation) bool {
-				return op.lost() && op.deliveries.all() == nil
-			})
+			r.wantFew("are blocked although they were never sent", 0, (*operation).isBlockedUnsent)
 			r.wantLost(8)
 			if k == paused {
 				r.wantUnpaid(8)

@@ -187,7 +187,7 @@ func (d *delivery) skipsBacklog() bool {
 	failedOpen := !d.guarded
 	// such connections open together, as they would without the proxy
 	slowDial := d.dialTime() > 0
-	stalled := slices.ContainsFunc(r.calls(), func(c *storeCall) bool { // it waits only for as long as it was late
+	stalled := slices.ContainsFunc(r.calls(), func(c *storeCall) bool { // it waits no longer than the stall
 		return c.err == nil && c.to <= d.from && c.length() > slack
 	})
 	return failedOpen || slowDial || stalled || d.isResend() || r.mayHaveHitLimit() || r.isUnrecognizedRetry()

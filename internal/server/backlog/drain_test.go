@@ -57,3 +57,27 @@ func TestFalseLimitDoesNotOverrunService(t *testing.T) {
 		}
 	}
 }
+
+// The stall's own keys are gone long before their time is up, and then the service slows down.
+func TestWaitsThatHaveShrunkDoNotGrowAgain(t *testing.T) {
+	learn(t, func(l *learning) {
+		const stall = 4 * sec
+		l.queue(10)
+		time.Sleep(stall)
+		for _, s := range l.slots {
+			s.Confirm(stall)
+		}
+		l.queue(1)
+		for _, s := range l.slots[:9] {
+			s.End(NotSent)
+		}
+		l.slots = l.slots[9:]
+
+		if n := l.turnsAfter(0); n != 1 {
+			t.Fatalf("%d requests have turns, want only the stall's last", n)
+		}
+		if n := l.turnsAfter(sec); n != 2 {
+			t.Error("the newest request has waited for longer than a second")
+		}
+	})
+}

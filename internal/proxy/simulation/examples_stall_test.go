@@ -1,0 +1,87 @@
+package simulation
+
+import (
+	"testing"
+	"time"
+)
+
+// In these scenarios, the store stalls, and then grants many claims together.
+
+// The second stall outlasts store.timeout, so claims fail, and later requests read before they
+// claim.
+func TestLateClaimsTakeTurns(t *testing.T) {
+	for _, stall := range []fault{storeFrozen.at(3*sec, 4500*ms), storeFrozen.at(3*sec, 7500*ms)} {
+		run(t, scenario{Interval: 50 * ms, Workers: 14, Faults: []fault{stall}}).wantLost(0)
+	}
+}
+
+// The service is 60% busy, so it has room neither for the newest claims of the stall at once, nor
+// for twice its usual load.
+func TestStallDoesNotOverrunBusyService(t *testing.T) {
+	for _, stall := range []fault{storeFrozen.at(3*sec, 4*sec), storeFrozen.at(3*sec, 4500*ms), plannedFailover.at(3*sec, 4*sec)} {
+		run(t, scenario{Interval: 5 * ms, Workers: 66, Faults: []fault{stall}}).wantLost(0)
+	}
+}
+
+func TestClaimsAreLateAfterSlowStoreHangs(t *testing.T) {
+	faults := []fault{storeSlow.at(2*sec, 5*sec).with(1800 * ms), storeFrozen.at(5*sec, 11*sec)}
+	run(t, scenario{Retries: 2, Faults: faults}).wantLost(0)
+}
+
+func TestStallCostsItsOwnLength(t *testing.T) {
+	const stall = 400 * ms
+	r := run(t, scenario{Interval: 20 * ms, Workers: 17, Faults: []fault{storeFrozen.at(3*sec, 3*sec+stall)}})
+	r.wantLost(0)
+	r.wantWait(stall * 3 / 2)
+}
+
+// A request can wait through one stall, and meet the next when it claims again.
+func TestFrequentStallsDoNotAddUp(t *testing.T) {
+	const stall = 600 * ms
+	s := scenario{Interval: 20 * ms, Workers: 40}
+	for from := 2 * sec; from < 20*sec; from += 2 * sec {
+		s.Faults = append(s.Faults, storeFrozen.at(from, from+stall))
+	}
+	r := run(t, s)
+	r.wantUnpaid(0)
+	r.wantWait(3 * stall)
+}
+
+func TestKillAfterStallBlocksNoUnsentKey(t *testing.T) {
+	r := run(t, scenario{Interval: 20 * ms, Workers: 20, Faults: []fault{storeFrozen.at(2*sec, 3500*ms), killed.at(4500*ms, 5*sec)}})
+	r.wantFew("are blocked although they were never sent", 0, (*operation).isBlockedUnsent)
+}
+
+func TestNoRequestRunsAfterItsClientHasLeft(t *testing.T) {
+	r := run(t, scenario{Interval: 20 * ms, Timeout: 5 * sec, Workers: 20, Faults: []fault{replicaDown.at(3*sec, 15*sec)}})
+	r.wantUnpaid(0)
+	r.wantFew("ran after their clients had left", 0, func(op *operation) bool {
+		return op.deliveries.has(func(d *delivery) bool { return d.from > d.request.left })
+	})
+}
+
+// The store's first slow claims look like a stall.
+func TestSteadilySlowStoreQueuesNothing(t *testing.T) {
+	const latency = 600 * ms
+	r := run(t, scenario{Until: 12 * sec, Faults: []fault{storeSlow.at(0, 20*sec).with(latency)}})
+	r.since(drainFactor * latency).wantWait(latency + 100*ms)
+}
+
+// The store keeps getting slower, so claim after claim is late.
+func TestKeyIsReleasedAtMostOnce(t *testing.T) {
+	s := scenario{Interval: 20 * ms, Workers: 100}
+	for i := range time.Duration(12) {
+		s.Faults = append(s.Faults, storeSlow.at(i*sec, (i+1)*sec).with([]time.Duration{ms, 500 * ms, 1500 * ms}[i%3]))
+	}
+	r := run(t, s)
+	r.wantUnpaid(0)
+	r.wantFew("were released twice", 0, func(op *operation) bool {
+		return len(op.calls.where(func(c *storeCall) bool { return c.action == release })) > 1
+	})
+}
+
+// The stall's keys and those that follow are more than may wait.
+func TestFullQueueAfterStallRejectsNoKey(t *testing.T) {
+	s := scenario{MaxConcurrent: 64, Interval: 10 * ms, Work: 50 * ms, Workers: 64, Faults: []fault{storeFrozen.at(sec, 1550*ms)}}
+	run(t, s).wantUnpaid(0)
+}

@@ -1,0 +1,70 @@
+package backlog
+
+import "time"
+
+// A store that has stalled grants many claims together, and forwarding them all could overrun the
+// service. The first late claim therefore closes the Limiter's window, and starts a drain; see
+// drain.go. The other requests release their claims, and return to their positions in the queue.
+//
+// Waiting with the claims would save two writes. But a crash would then leave unknown outcomes, and
+// a request could run long after its client has left.
+
+// stallTail is how long after a late claim the next one belongs to the same stall.
+const stallTail = 125 * time.Millisecond
+
+// Confirm reports whether the request, which has just got its claim, still has its turn. If the
+// window has closed in the meantime, the request returns to the queue, and must release its claim.
+// That happens at most once, so that a slow store gets at most two further writes for each key.
+//
+// stall is how long the store has delayed the request if the claim was late, and otherwise 0.
+func (s *Slot) Confirm(stall time.Duration) (hasTurn bool) {
+	l, q := s.limiter, s.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if stall > 0 && l.limit.Size == 0 { // a learned limit already has the window
+		l.noteStall(stall)
+	}
+	if q.window.running <= q.window.size || !l.appliesTo(s) || s.keepsTurn {
+		return true
+	}
+
+	if began := time.Now().Add(-stall); began.Before(s.since) { // a read before Join has stalled
+		s.since = began
+	}
+	s.keepsTurn = true
+	s.window = nil
+	q.window.running--
+	q.add(&s.Turn)
+	return false
+}
+
+// SkipDrain begins the turn of a request that can't wait, and reports whether it has done so. It
+// does nothing while a learned limit applies, because the service would reject the request.
+func (s *Slot) SkipDrain() bool {
+	s.queue.mu.Lock()
+	defer s.queue.mu.Unlock()
+	if s.limiter.limit.Size > 0 {
+		return false
+	}
+	s.keepsTurn = true
+	if s.window == nil {
+		s.queue.beginTurn(&s.Turn)
+	}
+	return true
+}
+
+// noteStall closes the window after the store has delayed a claim by d. The waits of a drain are
+// limited by the longest stall, not by the sum, or frequent stalls would stop the service.
+func (l *Limiter) noteStall(d time.Duration) {
+	now := time.Now()
+	if now.After(l.stallEnd) {
+		l.queue.window.size = l.sent + 1
+	}
+	l.stallEnd = now.Add(stallTail)
+
+	// The claims return in any order, so none is overdue until the oldest has had time to return.
+	if end := now.Add(drainFactor * (d + stallTail)); end.After(l.drainEnd) {
+		l.drainEnd = end
+	}
+	l.schedule(0, l.drain)
+}
