@@ -19,6 +19,7 @@ func requestFeatures() []feature {
 	)
 	return []feature{
 		{"request", "Large request", 100, "kB", "an unguarded request", largeRequest},
+		{"upload", "Upload", 1000, "kB", "an unguarded request", largeRequest},
 		{"response", "Large response, recorded in Redis", 100, "kB", "an unguarded request, and one `SET`", largeResponse},
 		{"replay-large", "Large replay from Redis", 100, "kB", "an unguarded request, and one `GET`", largeReplay},
 		{"json", "JSON fingerprint", 10, "kB", asJSON, inRequest(jsonFormat, "fingerprint: {body: json}")},
