@@ -37,6 +37,7 @@ type Limits struct {
 	waiting     load      // of all waiting requests; see Reservation.BeginWaiting
 	duplicates  load      // the part of waiting that waits ForOriginal, and the memory of followers
 	reserved    int64     // total bytes reserved
+	uploads     int64     // the part of reserved that uploads use; see uploadSize
 	queue       list.List // FIFO queue of *waiter
 	accounts    []*Account
 	clientBytes int64 // total bytes of the accounts
@@ -90,22 +91,41 @@ type Reservation struct {
 	limits  *Limits
 	account *Account // nil if disconnecting a client would not free the memory
 	bytes   int64
+	upload  int64 // the part of bytes that counts toward Limits.uploads
 	// following is the part of bytes that counts toward the share of duplicates; see
 	// GrowForFollower.
 	following int64
 }
 
+// A growth is a request to enlarge a reservation.
+type growth struct {
+	n      int64 // bytes to reserve
+	later  int64 // further bytes that must fit as well, but are not reserved yet
+	within ceiling
+}
+
+// A ceiling says up to which total usage of the buffer a reservation may grow.
+type ceiling int
+
+const (
+	wholeBuffer ceiling = iota
+	otherHalf           // the uploads, and half of what they leave
+	uploadHalf          // see uploadSize
+)
+
 // Grow reserves n more bytes without blocking. It returns false if the bytes are not available or
 // if other reservations are queued; but see smallReservation.
-func (r *Reservation) Grow(n int64) bool { return r.growWithin(1, n) }
+func (r *Reservation) Grow(n int64) bool { return r.tryGrow(growth{n: n}) }
 
 // ResizeForStream resizes the reservation for n bytes of a streamed response and reports whether
 // it succeeded. It frees memory if the reservation is much larger than n. Because a stream may
-// last for hours, the reservation can grow only while total usage stays within half of the limit.
+// last for hours, the reservation can grow only while at most half of the memory that uploads
+// leave is in use.
 func (r *Reservation) ResizeForStream(n int64) bool {
 	switch {
 	case n > r.bytes:
-		return r.acquire(2, max(n, min(2*r.bytes, n+smallReservation), firstStep)-r.bytes)
+		size := max(n, min(2*r.bytes, n+smallReservation), firstStep)
+		return r.acquire(growth{n: size - r.bytes, within: otherHalf})
 	case r.bytes > 2*n+firstStep:
 		r.shrink(r.bytes - n)
 	}
@@ -117,32 +137,46 @@ func (r *Reservation) ResizeForStream(n int64) bool {
 // out.
 const smallReservation = 16 << 10
 
-// staysSmall reports whether r is still small after growing by n. limits.mu must be held.
-func (r *Reservation) staysSmall(n int64) bool {
-	return r.bytes+n <= min(smallReservation, int64(r.limits.config.MaxBufferedBytes)/64)
+// staysSmall reports whether r is still small after g, and not the start of an upload. limits.mu
+// must be held.
+func (r *Reservation) staysSmall(g growth) bool {
+	return g.within != uploadHalf && r.bytes+g.n <= min(smallReservation, int64(r.limits.config.MaxBufferedBytes)/64)
 }
 
-// growWithin reserves n more bytes if doing so keeps total usage within 1/divisor of the limit.
-func (r *Reservation) growWithin(divisor, n int64) bool {
+// tryGrow grows r if total usage then stays within g's ceiling, and reports whether it did.
+func (r *Reservation) tryGrow(g growth) bool {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()
-	jumpsQueue := r.limits.queue.Len() > 0 && !r.staysSmall(n)
-	if r.excess(divisor, n) > 0 || jumpsQueue {
+	jumpsQueue := r.limits.queue.Len() > 0 && !r.staysSmall(g)
+	if r.excess(g) > 0 || jumpsQueue {
 		return false
 	}
-	r.limits.reserved += n
-	r.add(n)
+
+	r.limits.reserved += g.n
+	r.add(g.n)
+	if g.within == uploadHalf && isUpload(r.bytes) {
+		r.setUpload(r.bytes)
+	}
 	return true
 }
 
-// excess returns the number of bytes that must be freed before r can grow by n. limits.mu must be
+// excess returns the number of bytes that must be freed before r can grow by g. limits.mu must be
 // held.
-func (r *Reservation) excess(divisor, n int64) int64 {
-	limit := int64(r.limits.config.MaxBufferedBytes) / divisor
-	if r.staysSmall(n) {
-		return r.limits.reserved + n - limit - limit/8
+func (r *Reservation) excess(g growth) int64 {
+	l := r.limits
+	limit := int64(l.config.MaxBufferedBytes)
+	switch hasOtherUploads := l.uploads > r.upload; {
+	case g.within == otherHalf:
+		limit = l.uploads + l.halfForOthers()
+	case g.within == uploadHalf && hasOtherUploads:
+		limit = l.bodyLimit(0) / 2
 	}
-	return r.limits.reserved + n - min(limit, r.limits.bodyLimit(0))
+
+	total := l.reserved + g.n + g.later
+	if r.staysSmall(g) {
+		return total - limit - limit/8
+	}
+	return total - min(limit, l.bodyLimit(0))
 }
 
 // bodyLimit returns what is left of MaxBufferedBytes after clients have borrowed from it, assuming
@@ -153,11 +187,11 @@ func (l *Limits) bodyLimit(n int64) int64 {
 	return limit - max(0, min(borrowed, l.sharedBytes, limit/4*3))
 }
 
-// acquire is like growWithin, but if disconnecting stalled clients frees enough memory, it does so
+// acquire is like tryGrow, but if disconnecting stalled clients frees enough memory, it does so
 // and briefly waits for that memory.
-func (r *Reservation) acquire(divisor, n int64) bool {
-	for attempt := 0; !r.growWithin(divisor, n); attempt++ {
-		if attempt == 100 || !r.reclaim(divisor, n) {
+func (r *Reservation) acquire(g growth) bool {
+	for attempt := 0; !r.tryGrow(g); attempt++ {
+		if attempt == 100 || !r.reclaim(g) {
 			return false
 		}
 		time.Sleep(2 * time.Millisecond)
@@ -165,13 +199,13 @@ func (r *Reservation) acquire(divisor, n int64) bool {
 	return true
 }
 
-// reclaim disconnects stalled clients so that r can grow by n, and reports whether that will help.
-func (r *Reservation) reclaim(divisor, n int64) bool {
+// reclaim disconnects stalled clients so that r can grow by g, and reports whether that will help.
+func (r *Reservation) reclaim(g growth) bool {
 	l, minStall := r.limits, urgentPatience
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	need := r.excess(divisor, n)
-	if !r.staysSmall(n) {
+	need := r.excess(g)
+	if !r.staysSmall(g) {
 		minStall = patience
 		if first := l.queue.Front(); first != nil { // queued reservations are served first
 			need += first.Value.(*waiter).n
@@ -205,7 +239,7 @@ func (r *Reservation) GrowForReplay(n int64) bool {
 	others := l.replaying.Add(n) - n
 	defer l.replaying.Add(-n)
 	mayWait := n <= smallReservation || others <= limit/8
-	return mayWait && r.acquire(1, n)
+	return mayWait && r.acquire(growth{n: n})
 }
 
 func (l *Limits) maxBuffered() int64 {
@@ -217,7 +251,7 @@ func (l *Limits) maxBuffered() int64 {
 // growBlocking reserves n more bytes, waiting until they are available. It returns ErrFull if ctx
 // is done or the deadline passes first, or if the reservation would exceed the limit by itself.
 func (r *Reservation) growBlocking(ctx context.Context, deadline time.Time, n int64) error {
-	if r.acquire(1, n) {
+	if r.acquire(growth{n: n}) {
 		return nil
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
@@ -294,7 +328,8 @@ func (r *Reservation) add(n int64) {
 
 // Detach moves r's bytes to a new reservation that can outlive the request.
 func (r *Reservation) Detach() Reservation {
-	detached := Reservation{limits: r.limits}
+	detached := Reservation{limits: r.limits, upload: r.upload}
+	r.upload = 0
 	detached.add(r.bytes)
 	r.add(-r.bytes)
 	return detached
@@ -315,6 +350,7 @@ func (r *Reservation) shrink(n int64) {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()
 	r.limits.reserved -= n
+	r.setUpload(min(r.upload, r.bytes-n))
 	r.limits.grant()
 	r.add(-n)
 }

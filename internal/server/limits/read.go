@@ -17,7 +17,7 @@ const firstStep = 4 << 10
 // if unknown.
 func (r *Reservation) Read(body io.Reader, length int64) ([]byte, error) {
 	return read(body, length, func(n int64) error {
-		if !r.acquire(1, n) {
+		if !r.acquire(growth{n: n}) {
 			return ErrFull
 		}
 		return nil
@@ -46,7 +46,7 @@ func (r *Reservation) ReadResponse(
 		case used <= reserved:
 			return nil
 		case expected == length:
-		case used <= smallReservation && r.acquire(1, n), r.growWithin(2, n):
+		case used <= smallReservation && r.acquire(growth{n: n}), r.tryGrow(growth{n: n, within: otherHalf}):
 			return nil
 		}
 		want := expected + 1
