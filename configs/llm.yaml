@@ -27,7 +27,7 @@ routes:
     replay_scope_headers: [Authorization]
     in_flight: wait                   # a resumed stream arrives smoothly instead of in batches
     event_ids: true                   # lets Last-Event-ID resume the stream
-    max_request_body: 24MiB           # the default, 1MiB, is too small for a photo
+    max_request_body: 24MiB           # the default, 10MiB, is too small for several photos
     max_response_body: 16MiB          # the default, 1MiB, holds about 3,000 tokens
     # Remove these two settings if the endpoint has side effects, such as an agent that runs tools.
     on_unknown_outcome: at-least-once # after a 5xx or a broken stream, a retry calls the model again

@@ -129,7 +129,7 @@ func TestFingerprintIgnoresJSONPointers(t *testing.T) {
 	}
 }
 
-// BenchmarkFingerprintOfJSON measures worst-case bodies of 1 MiB, the default max_request_body.
+// BenchmarkFingerprintOfJSON measures worst-case bodies of 1 MiB.
 func BenchmarkFingerprintOfJSON(b *testing.B) {
 	var objects, members strings.Builder
 	for i := objects.Len(); objects.Len() < 1<<20; i++ {

@@ -13,6 +13,6 @@ upstream:
 # IDEMPROXY_DEFAULTS_REFERENCE_JSON=/order_id names a field that finds a failed operation in your database. It is logged.
 # For at least once (docs/concepts/guarantees.md#choose-a-policy), set IDEMPROXY_DEFAULTS_ON_UNKNOWN_OUTCOME=at-least-once.
 # IDEMPROXY_UPSTREAM_CAPACITY=8 makes a spike wait.
-# A request with a key gets 413 if its body exceeds IDEMPROXY_DEFAULTS_MAX_REQUEST_BODY, which is 1MiB by default.
+# A request with a key gets 413 if its body exceeds IDEMPROXY_DEFAULTS_MAX_REQUEST_BODY, which is 10MiB by default.
 # This file lists no routes, so every IDEMPROXY_DEFAULTS_… variable applies to the built-in route.
 # IDEMPROXY_ROUTES_… variables replace that route; see "Configuration" in docs/operations/running.md.
