@@ -50,20 +50,20 @@ func TestDefaultLimitAdmitsUploads(t *testing.T) {
 }
 
 // The limit also bounds decompression. If it followed an instance's memory, only one of these
-// instances would find the key in the body, and the other would use the header.
+// instances would find the key in the body, and the other would use the fingerprint.
 func TestDefaultLimitGivesGzipOneKey(t *testing.T) {
 	t.Parallel()
 	var body bytes.Buffer
 	z := gzip.NewWriter(&body)
 	fmt.Fprintf(z, `{"id":"a","noise":"%x","text":"%s"}`, harness.RandomBody(1, 50_000), strings.Repeat("x", 2*harness.MiB))
 	z.Close()
-	req := harness.Request{Header: []string{"Content-Type: application/json", "Content-Encoding: gzip"}, Body: body.String()}
+	req := harness.Request{Body: body.String()}
+	req.Header = []string{"X-Account: ann", "Content-Type: application/json", "Content-Encoding: gzip"}
 
 	store, up := harness.RedisStore(t), harness.NewUpstream(t, harness.Created)
 	for _, buffer := range []string{"8MiB", "256MiB"} {
 		p := harness.Start(t, harness.Config{Store: store, UpstreamURL: up.URL, Limits: "max_buffered_bytes: " + buffer, Routes: `
   - {name: pay, path: /pay, missing_header: derive, identity_header: X-Account, key_from: [{json: /id}, {fingerprint: 1h}], fingerprint: {enabled: false}}`})
-		req.Header = append(req.Header[:2], "X-Account: ann")
 		if res := p.Send(t, req); res.Status != 201 {
 			t.Fatalf("got\n%s\nwant 201", res)
 		}

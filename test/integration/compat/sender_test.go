@@ -23,6 +23,30 @@ func TestGuessableKeysAreReplayed(t *testing.T) {
 	})
 }
 
+// Version 1.1.0 ignores the cookies beside an API key, so it can't recognize a sender whose record
+// has them. It then rejects the retry, and never executes it.
+func TestAPIClientWithCookieRunsOnce(t *testing.T) {
+	t.Parallel()
+	cfg, up := sharedConfig, harness.NewUpstream(t, harness.Created)
+	cfg.Store = harness.RedisStore(t)
+	cfg.UpstreamURL = up.URL
+	old, current := start(t, oldBinary(), cfg), start(t, newBinary(), cfg)
+
+	req := guessable("X-Api-Key: app", "Cookie: sessionid=ann")
+	first := old.Send(t, req).WantFresh(t, 201)
+	current.Send(t, req).WantReplayOf(t, first)
+
+	req.Key = harness.Unique("order")
+	first = current.Send(t, req).WantFresh(t, 201)
+	old.Send(t, req).WantRejected(t, 409, "replay_scope")
+	current.Send(t, req).WantReplayOf(t, first)
+
+	req.Key = harness.NewKey()
+	first = current.Send(t, req).WantFresh(t, 201)
+	old.Send(t, req).WantReplayOf(t, first)
+	up.WantExecutions(t, 3)
+}
+
 func TestGuessableKeysAreReconciled(t *testing.T) {
 	forEachPair(t, sharedConfig, func(t *testing.T, p pair) {
 		req := event("/reconcile")

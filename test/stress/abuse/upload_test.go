@@ -83,10 +83,14 @@ func TestUploadFloods(t *testing.T) {
 				},
 			}.run(t, func(p *harness.Proxy) {
 				var attackers sync.WaitGroup
-				end := time.Now().Add(4 * time.Second)
+				began := time.Now()
+				isOver := func() bool {
+					took := time.Since(began)
+					return took > harness.Timeout || took > 4*time.Second && executions.Load() > 0
+				}
 				for range clients {
 					attackers.Go(func() {
-						for time.Now().Before(end) {
+						for !isOver() {
 							postUpload(t, p, c.body, c.chunked)
 						}
 					})
@@ -136,7 +140,8 @@ func TestSlowPhotosLeaveRoomForStreams(t *testing.T) {
 		},
 	}.run(t, func(p *harness.Proxy) {
 		for range photos {
-			// After the burst, the proxy has reserved the whole size. The rest is too fast to count as stalled.
+			// After the burst, the proxy has reserved the whole size. The rest is too fast for
+			// a stall.
 			photo := harness.Request{Target: "/photos", Key: harness.NewKey(), Body: strings.Repeat("x", 6e6)}.Bytes()
 			conn := dialAttacker(t, p, string(photo[:burst]))
 			_ = conn.SetWriteDeadline(time.Time{})
