@@ -113,6 +113,9 @@ func TestDemoStream(t *testing.T) {
 		b.click("#button")
 		b.waitText("#broken", fmt.Sprint(i+1))
 		b.screenshot(fmt.Sprint("demo-broken-", i))
+		if !js[bool](b, "document.activeElement.id === 'button'") {
+			t.Error("the button has lost the focus")
+		}
 	}
 	b.waitText("#state", "Streaming the response.")
 	b.checkAccessibility("demo")
