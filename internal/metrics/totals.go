@@ -17,6 +17,7 @@ type Counts struct {
 	InFlight        int64            `json:"in_flight"`
 	Waiting         int64            `json:"waiting"`
 	Requests        map[string]int64 `json:"requests"`
+	RecordedErrors  int64            `json:"recorded_errors"` // recorded 5xx responses and matches of error_if
 	ReplayedErrors  int64            `json:"replayed_errors"` // replays of a 5xx or a match of error_if, which Requests includes
 	Conflicts       map[string]int64 `json:"conflicts"`
 	Rejects         map[string]int64 `json:"rejects"`
@@ -58,6 +59,7 @@ func (r *Route) counts() Counts {
 	c := Counts{
 		InFlight:        gaugeValue(r.InFlight),
 		Requests:        map[string]int64{outcomePassedThrough: counterValue(r.PassedThrough)},
+		RecordedErrors:  counterValue(r.RecordedErrors),
 		ReplayedErrors:  counterValue(r.ReplayedErrors),
 		Conflicts:       r.conflicts.snapshot(),
 		Rejects:         r.rejects.snapshot(),

@@ -20,6 +20,7 @@ func TestTotalsAgreeWithScrape(t *testing.T) {
 	r.UnknownOutcomes.Inc(metrics.CauseReset)
 	r.Observed("replayed")
 	r.InFlight.Inc()
+	r.RecordedErrors.Add(3)
 	r.ReplayedErrors.Inc()
 	r.Waiting(metrics.WaitForStore).Inc()
 	r.Waiting(metrics.WaitForPause).Inc()
@@ -38,7 +39,7 @@ func TestTotalsAgreeWithScrape(t *testing.T) {
 		return counts
 	}
 	want := metrics.Counts{
-		InFlight: 1, Waiting: 2, ReplayedErrors: 1,
+		InFlight: 1, Waiting: 2, RecordedErrors: 3, ReplayedErrors: 1,
 		Requests: byLabel("requests"), Conflicts: byLabel("conflicts"), Rejects: byLabel("rejects"),
 		UnknownOutcomes: byLabel("unknown_outcomes"), Would: byLabel("observed_requests"),
 		Overhead: metrics.Timing{Count: 4, Seconds: 4}, Upstream: metrics.Timing{Count: 1, Seconds: 4},
