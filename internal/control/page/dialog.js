@@ -44,7 +44,13 @@ export function ask(q) {
   setText(byId("confirm-yes"), q.button);
   setText(byId("confirm-error"), "");
   showWaiting(false);
-  byId("confirm").showModal();
+
+  const dialog = byId("confirm");
+  dialog.showModal();
+  if (dialog.scrollHeight > dialog.clientHeight) { // the focus on Cancel has scrolled past the warnings
+    byId("confirm-title").focus();
+    dialog.scrollTop = 0;
+  }
 }
 
 async function confirm() {

@@ -1,14 +1,18 @@
-// The scan for recorded errors. It reads every completed key, so it runs only when the operator
-// asks for it, and its result is a snapshot.
+// The scan for recorded errors, including declines. It may read every key, so its result is a
+// snapshot, which is renewed only for a reason and after a pause.
 
 import { recordedError, sameVersion } from "./format.js";
 import { trackReferences } from "./references.js";
-import { add, pruneSelection, searchText, selection, summarize } from "./scan.js";
+import { add, pauseFactor, pruneSelection, searchVersion, selection, summarize } from "./scan.js";
 
-let proxy; // {call, now}
+const minPause = 5000; // milliseconds between the end of a scan and an automatic one
+const searchPauseFactor = 3; // replaces pauseFactor while the operator waits for a search
+
+let proxy; // {call, counters}
 let onChange;
-let snapshot; // {groups, search, began} of the last complete scan
-let attempt; // {groups, search, began, pages, outdated, stop, error} of a later scan, which may have ended early
+let snapshot; // {groups, search, counters} of the last complete scan
+let attempt; // {groups, search, counters, pages, outdated, stop, error} of a later scan, which may have ended early
+let last = { ended: -Infinity, took: 0 }; // the timing of the last scan, even if it failed
 
 const isRunning = () => attempt !== undefined && !attempt.error;
 const allGroups = () => [snapshot, attempt].flatMap((scan) => [...scan?.groups.values() ?? []]);
@@ -34,34 +38,51 @@ async function readPages(scan) {
 // loadErrors scans the store, unless a scan is running.
 export async function loadErrors() {
   if (isRunning()) return;
-  const scan = { groups: new Map(), search: searchText(), began: proxy.now(), pages: 0, outdated: new Set(), stop: new AbortController() };
+  const scan = { groups: new Map(), search: searchVersion(), counters: proxy.counters(), pages: 0, outdated: new Set(), stop: new AbortController() };
   attempt = scan;
   onChange();
 
+  const began = performance.now();
   try {
     await readPages(scan);
+    snapshot = scan;
+    attempt = undefined;
+    pruneSelection(scan.groups, recordedError);
   } catch (error) {
     scan.error = scan.stop.signal.aborted ? "The scan was stopped." : "The scan failed. " + error.message;
-    onChange();
-    return;
+    if (error.status === 401) attempt = undefined; // the sign-in form reports this
   }
-
-  snapshot = scan;
-  attempt = undefined;
-  pruneSelection(scan.groups, recordedError);
+  last = { ended: performance.now(), took: performance.now() - began };
   onChange();
-  searchErrors();
 }
 
 // stopErrors ends a running scan.
 export const stopErrors = () => attempt?.stop.abort();
 
-// searchErrors starts a scan if the search needs one: either none has been tried, or the last one
-// dropped keys that may match.
-export function searchErrors() {
-  if (searchText() === "" || attempt) return;
-  const mayMiss = hasDropped() && snapshot.search !== searchText();
-  if (!snapshot || mayMiss) loadErrors();
+const hasFailures = () => errorGroups().some((group) => !group.declined);
+
+// isCurrent reports whether the counters show no error that the snapshot lacks. They cover only this
+// instance, but if none is listed, a replay also reveals an error that another one has recorded.
+function isCurrent() {
+  if (!snapshot) return false;
+  const changed = (name) => snapshot.counters[name] !== proxy.counters()[name];
+  return !changed("started") && !changed("recorded") && (!changed("replayed") || hasFailures());
+}
+
+// errorsAreResolved reports whether only declines are left, as far as the page can know.
+export const errorsAreResolved = () => isCurrent() && !hasFailures();
+
+// isSearched reports whether the snapshot is newer than the search text.
+const isSearched = () => snapshot !== undefined && (searchVersion() === 0 || snapshot.search === searchVersion());
+
+// renewErrors starts a scan if the snapshot is out of date, or may lack what the search has missed.
+// It doesn't while nobody sees the page, or after the operator has stopped a scan.
+export function renewErrors(searchMissed) {
+  if (document.hidden || attempt?.stop.signal.aborted) return;
+  const hasPaused = (factor) => performance.now() - last.ended >= Math.max(minPause, factor * last.took);
+  const searchNeedsScan = !isSearched() && (searchMissed || hasDropped());
+  const isDue = searchNeedsScan ? hasPaused(searchPauseFactor) : !isCurrent() && hasPaused(pauseFactor);
+  if (isDue) loadErrors();
 }
 
 function remove(k) {
@@ -99,9 +120,11 @@ export function dropReclaimed(unfinished) {
 export const errorGroups = () => summarize((snapshot ?? attempt)?.groups, "completed");
 
 // errorScan describes the scan. asOf is the start of the last complete scan, if there is one. The
-// other fields describe a later scan that is running or has ended early.
+// fields from running on describe a later scan that is running or has ended early.
 export const errorScan = () => ({
-  asOf: snapshot?.began,
+  asOf: snapshot?.counters.time,
+  current: isCurrent(),
+  searched: isSearched(),
   running: isRunning(),
   pages: attempt?.pages,
   found: summarize(attempt?.groups, "completed"),

@@ -48,6 +48,9 @@ export function relativeTime(iso, now) {
   return e;
 }
 
+// formatTime formats a timestamp, including the date if it is more than 12 hours old.
+export const formatTime = (ms) => Date.now() - ms < 12 * 3600 * 1000 ? new Date(ms).toLocaleTimeString() : new Date(ms).toLocaleString();
+
 const clock = new Intl.DateTimeFormat("en-US", {
   month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23", timeZoneName: "short",
 });
@@ -66,6 +69,10 @@ export function recordedError(k) {
   if (k.error_if) return k.status + " error_if";
   return k.status >= 400 ? String(k.status) : "";
 }
+
+// isDecline reports whether a key's response is a 4xx. The service has usually sent it on purpose, so
+// it doesn't count as a failure.
+export const isDecline = (k) => k.status >= 400 && k.status < 500;
 
 // causeOf returns the cause by which the API identifies a key's failure.
 export const causeOf = (k) => recordedError(k) || k.cause || "";

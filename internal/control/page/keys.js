@@ -2,21 +2,26 @@
 // in bulk.
 
 import { initDialog } from "./dialog.js";
-import { dropReclaimed, errorGroups, errorScan, initErrors, loadErrors, searchErrors, stopErrors } from "./errors.js";
-import { byId, causeOf, clockTime, count, element, plural, relativeTime, requestDetails, requestLine, setText, formatDuration } from "./format.js";
+import { dropReclaimed, errorGroups, errorScan, initErrors, loadErrors, renewErrors, stopErrors } from "./errors.js";
+import { byId, causeOf, clockTime, count, element, formatTime, isDecline, plural, relativeTime, requestDetails, requestLine, setText, formatDuration } from "./format.js";
 import { find, followKey, initLookup } from "./lookup.js";
 import { sharedNote } from "./references.js";
+import { newReport } from "./report.js";
 import { confirmExecuted, confirmRelease } from "./resolve.js";
-import { advanceScan, isComplete, isSearching, groupsOf, matchesSearch, maxKeys, oldest, selection, setSearch, staleFor, total } from "./scan.js";
-import { followResolutions, initSubmit } from "./submit.js";
+import { describeCause, gatewayStatuses } from "./routes.js";
+import { advanceScan, isComplete, isSearching, groupsOf, maxKeys, oldest, searchKeys, selection, setSearch, staleFor, total, unknownScan } from "./scan.js";
+import { followResolutions, forgetKeys, initSubmit } from "./submit.js";
+import { showBlocked } from "./summary.js";
 
 const maxInFlight = 20;
 const maxTotals = 5;
 const longList = 20; // more keys than this are easier to check in a file
 const oldScan = 30; // seconds after which the list of unknown outcomes shows its age
 
-let proxy; // {call, now, readOnly, refresh, showErrors}
+let proxy; // {call, now, counters, status, unreachable, readOnly, refresh}
 let listError; // why the last scan for unfinished keys failed
+let searchMissed = false; // no key has one of the values in the search box
+let selectable = []; // the keys that the checkbox above the table selects
 
 // cell returns a table cell. Its label is shown on narrow screens, and its tooltip has any text that
 // does not fit.
@@ -36,11 +41,13 @@ function failedRow(k) {
   box.ariaLabel = "Select " + (k.reference || k.key_hash.slice(0, 8));
   const reference = cell("Reference", k.reference, "reference");
   if (k.reference_inexact) reference.prepend(element("span", "(truncated or altered) ", "note"));
-  reference.append(element("span", "", "shared"));
+  reference.append(element("span", "", "pill"), element("span", "", "shared"));
+  reference.querySelector(".pill").dataset.tone = "busy";
+  const cause = isDecline(k) ? k.status + " decline" : gatewayStatuses(k) || causeOf(k) || "unreadable";
   const row = element("tr");
   row.append(
     cell("", box), reference, cell("Request", requestLine(k), "path"),
-    cell("Route", k.route || "unknown route"), cell("Cause", causeOf(k) || "unreadable"),
+    cell("Route", k.route || "unknown route"), cell("Cause", cause, "cause"),
     cell("Age", element("time")), cell("Time", k.since && clockTime(k.since)),
     cell("Request ID", k.request_id), cell("Key hash", k.key_hash, "hash"),
   );
@@ -113,9 +120,8 @@ function showSelection() {
   setText(byId("selection-note"), (n > shown ? count(n) + " selected, including " + count(n - shown) + " not shown." : "")
     + (n > maxKeys ? " Select at most " + count(maxKeys) + " at a time." : ""));
   byId("release").hidden = byId("executed").hidden = proxy.readOnly();
-  byId("all").checked = shown > 0 && shown === all.length;
-  byId("all").indeterminate = shown > 0 && shown < all.length;
-  setText(byId("all-text"), "All " + count(all.length) + " shown");
+  byId("all").checked = shown > 0 && selectable.every((k) => selection.has(k.key_hash));
+  byId("all").indeterminate = shown > 0 && !byId("all").checked;
   byId("release").disabled = byId("executed").disabled = n === 0 || n > maxKeys;
   byId("clear").disabled = n === 0;
   setText(byId("release"), n === 0 ? "Release…" : "Release " + count(n) + (n === 1 ? " key…" : " keys…"));
@@ -136,7 +142,7 @@ function options(select, names) {
 // showTotals shows the number of failed operations for each route, by cause.
 function showTotals(groups) {
   const routes = Map.groupBy(groups, (group) => group.route);
-  const describe = (group) => count(group.count) + (group.state === "completed" ? " with status " : " ") + group.cause;
+  const describe = (group) => count(group.count) + (group.state === "completed" ? " with status " : " ") + describeCause(group);
   const lines = [...routes].map(([route, causes]) => [route, causes.map(describe).join(", ")]);
   const text = JSON.stringify(lines);
   if (byId("totals").dataset.text === text) return;
@@ -153,86 +159,151 @@ function unknownNote(n) {
   if (listError) return "Could not list keys. " + listError.message;
   const found = count(n) + (n === 1 ? " outcome is" : " outcomes are") + " unknown.";
   if (!isComplete()) return "Still scanning. " + (n > 0 ? found : "");
+  const none = unknownScan(proxy.counters()).current ? "No unknown outcomes." : "Scanning for new unknown outcomes.";
   const age = staleFor() > oldScan ? " The last scan was " + formatDuration(staleFor()) + " ago." : "";
-  return (n > 0 ? found : "No unknown outcomes.") + age + (isSearching() ? " Still searching." : "");
+  return (n > 0 ? found : none) + age + (isSearching() ? " Still searching." : "");
 }
 
-// showErrorScan describes the scan for recorded errors, which has found n.
-function showErrorScan(n) {
-  const { asOf, running, pages, found, error } = errorScan();
-  const age = asOf && formatDuration((proxy.now() - asOf) / 1000) + " ago";
-  let text = "Recorded errors, such as a 500, also block retries. They are not loaded, because that may scan the whole store.";
-  if (running) text = "Scanning for recorded errors: " + count(total(found)) + " found in " + plural(pages, "page") + " of keys so far.";
-  else if (asOf) text = (error ? error + " " : "") + plural(n, "recorded error") + " as of " + new Date(asOf).toLocaleTimeString() + ". Newer ones need another scan.";
-  else if (error) text = error + " The list of recorded errors is incomplete.";
-  setText(byId("errors-note"), text);
+// showErrorScan describes the scan for recorded errors, which has found n besides the declines.
+function showErrorScan({ n, declines, asOf, current, running, pages, found, error }) {
+  const sentences = [error];
+  if (current) {
+    sentences.push(plural(n, "recorded error") + " and " + plural(declines, "decline") + " as of " + formatTime(asOf) + ".");
+  } else if (asOf) {
+    sentences.push("Errors may be missing since the scan at " + formatTime(asOf) + ".");
+  } else if (running) {
+    sentences.push("Scanning for recorded errors: " + count(total(found)) + " found in " + plural(pages, "page") + " of keys so far.");
+  } else {
+    sentences.push("The list of recorded errors is incomplete.");
+  }
+  setText(byId("errors-note"), sentences.filter(Boolean).join(" "));
   byId("errors-note").dataset.tone = error ? "bad" : "";
-  byId("errors-note").ariaLive = running ? "off" : "polite";
+  byId("errors-note").ariaLive = error ? "polite" : "off"; // the summary announces the results
   byId("errors-progress").hidden = !running;
-  setText(byId("load-errors"), running ? "Stop" : asOf ? "Scan again" : "Load recorded errors");
-  proxy.showErrors({ n, age, running });
+  setText(byId("load-errors"), running ? "Stop" : "Scan again");
 }
 
-// matchNote says what the table leaves out, given the number of keys that match the filters.
-function matchNote(matches, all) {
-  if (matches > maxKeys) return "The oldest " + count(maxKeys) + " are shown.";
-  const filtered = all > 0 || byId("search").value.trim() !== "";
-  if (matches > 0 || !filtered) return "";
-  const { asOf, running } = errorScan();
-  const scanned = asOf && !running && isComplete() && !isSearching() && !listError;
+// matchNote says what the search has missed, and what the table leaves out. shown is the number of
+// keys that also pass the filters, and all is the number of keys.
+function matchNote({ found, wanted, missing }, shown, all) {
+  const { current, searched, running } = errorScan();
+  const scanned = current && searched && !running && isComplete() && !isSearching() && !listError;
+  if (shown > maxKeys) return "The first " + count(maxKeys) + " are shown.";
+  if (found.length > 0 && wanted.length > 1) {
+    const rest = missing.length === 0 ? "" : (scanned ? " Not found: " : " Not found so far: ") + missing.join(", ");
+    return "Found " + count(wanted.length - missing.length) + " of " + count(wanted.length) + "." + rest;
+  }
+  if (shown > 0) return missing.length > 0 ? "No key has exactly this reference, request ID or hash. These keys contain the text." : "";
+  if (all === 0 && wanted.length === 0) return "";
   return scanned ? "None of these keys match. A key that has failed since the scan may be missing." : "No match so far, but not all keys have been searched.";
 }
 
-// show renders the results of both scans with the filters applied, and returns the number of unknown
-// outcomes.
-function show() {
+// filterKeys returns the keys that pass the route, cause and age filters.
+function filterKeys(keys) {
+  const [route, cause, age] = ["filter-route", "filter-cause", "filter-age"].map((id) => byId(id).value);
+  const seconds = (k) => (proxy.now() - Date.parse(k.since)) / 1000;
+  return keys.filter((k) => !route || (k.route || "unknown route") === route)
+    .filter((k) => !cause || (causeOf(k) || "unreadable") === cause)
+    .filter((k) => age === "" || (age < 0 ? seconds(k) <= -age : seconds(k) > age));
+}
+
+// setSelectable lets the checkbox above the table select the exact matches if there are any, and
+// declines only if nothing else is shown.
+function setSelectable(shown, exact) {
+  const candidates = shown.some((k) => exact.has(k)) ? shown.filter((k) => exact.has(k)) : shown;
+  selectable = candidates.every(isDecline) ? candidates : candidates.filter((k) => !isDecline(k));
+  const n = count(selectable.length);
+  const hasDeclines = selectable.length < candidates.length;
+  const text = candidates.length < shown.length ? "Only exact matches (" + n + ")" : "All " + n + (hasDeclines ? "" : " shown");
+  setText(byId("all-text"), text + (hasDeclines ? " without the declines" : ""));
+}
+
+// showTable shows the keys that match the search and the filters: exact matches first, and declines
+// last. Declines are listed only if the operator searches or chooses their cause.
+function showTable(groups) {
+  const asked = byId("search").value.trim() !== "" || byId("filter-cause").value !== "";
+  const listed = groups.filter((group) => asked || !group.declined);
+  const result = searchKeys(oldest(listed));
+  const { exact } = result;
+  const found = filterKeys(result.found).sort((a, b) => exact.has(b) - exact.has(a) || isDecline(a) - isDecline(b));
+  const shown = found.slice(0, maxKeys);
+  searchMissed = result.missing.length > 0;
+
+  fill(byId("keys"), shown, failedRow, proxy.now());
+  shown.forEach((k, i) => {
+    const row = byId("keys").children[i];
+    row.classList.toggle("exact", exact.has(k));
+    setText(row.querySelector(".pill"), exact.has(k) ? "exact match" : "");
+    setText(row.querySelector(".shared"), sharedNote(k));
+  });
+  byId("declines-note").hidden = listed.length === groups.length;
+  setText(byId("match-note"), matchNote(result, found.length, total(listed)));
+  setSelectable(shown, exact);
+  showSelection();
+}
+
+// showKeys renders the results of both scans.
+export function showKeys() {
   const unknown = groupsOf("unknown");
   const running = groupsOf("in_progress");
   dropReclaimed([...unknown, ...running].flatMap((group) => group.keys));
-  const errors = errorGroups();
+  const { errors = [], declines = [] } = Object.groupBy(errorGroups(), (group) => (group.declined ? "declines" : "errors"));
   const failed = [...unknown, ...errors];
+  const all = [...failed, ...declines];
 
-  const [route, cause, age] = ["filter-route", "filter-cause", "filter-age"].map((id) => byId(id).value);
-  options(byId("filter-route"), failed.map((group) => group.route));
-  options(byId("filter-cause"), failed.map((group) => group.cause));
+  options(byId("filter-route"), all.map((group) => group.route));
+  options(byId("filter-cause"), all.map((group) => group.cause));
   showTotals(failed);
-  const seconds = (k) => (proxy.now() - Date.parse(k.since)) / 1000;
-  const matches = (k) => matchesSearch(k) && (age === "" || (age < 0 ? seconds(k) <= -age : seconds(k) > age));
-  const groups = failed.filter((group) => (!route || group.route === route) && (!cause || group.cause === cause));
-  const found = oldest(groups, matches);
-  fill(byId("keys"), found.slice(0, maxKeys), failedRow, proxy.now());
-  for (const row of byId("keys").children) setText(row.querySelector(".shared"), sharedNote(row.key));
-
+  showTable(all);
   byId("export").hidden = total(failed) <= longList;
   setText(byId("keys-note"), unknownNote(total(unknown)));
   byId("keys-note").dataset.tone = listError ? "bad" : "";
-  showErrorScan(total(errors));
-  setText(byId("match-note"), matchNote(found.length, total(failed)));
-  showSelection();
 
+  const { asOf, current } = unknownScan(proxy.counters());
+  const work = {
+    unknown: { n: total(unknown), asOf, current: current && !listError, error: listError },
+    errors: { n: total(errors), declines: total(declines), ...errorScan() },
+    now: proxy.now(),
+    unreachable: proxy.unreachable(),
+  };
+  showErrorScan(work.errors);
+  showBlocked(proxy.status(), work);
+  showInFlight(running);
+}
+
+function showInFlight(running) {
   const n = total(running);
   const ago = staleFor(); // ages are as of the scan, because most of these requests have since completed
   fill(byId("in-flight"), oldest(running).slice(0, maxInFlight), inFlightRow, proxy.now() - 1000 * ago);
   const when = ago < 5 ? "." : " " + formatDuration(ago) + " ago.";
   const note = n === 0 ? "No requests in flight." : count(n) + " in flight" + when + (n > maxInFlight ? " The oldest " + maxInFlight + " are shown." : "");
   setText(byId("in-flight-note"), listError ? "" : note);
-  return total(unknown);
 }
 
-// listKeys refreshes the unfinished keys. It returns the number of unknown outcomes and whether the
-// scan may find more.
-export async function listKeys() {
+// listKeys scans for recorded errors if they need it. It scans for unfinished keys if isDue is set,
+// or the counters show a new unknown outcome.
+export async function listKeys(isDue) {
+  renewErrors(searchMissed);
+  if (!isDue && unknownScan(proxy.counters()).current) return;
   try {
-    await advanceScan(proxy.call);
+    await advanceScan(proxy.call, proxy.counters());
+    listError = undefined;
   } catch (error) {
-    if (error.status !== 401) {
-      listError = error;
-      show();
-    }
-    throw error;
+    if (error.status !== 401) listError = error;
   }
-  listError = undefined;
-  return { unknown: show(), more: !isComplete() };
+  showKeys();
+}
+
+// reportForgotten says that a restart has emptied the memory store, and moves the listed failures to
+// that report.
+export function reportForgotten() {
+  const groups = [...groupsOf("unknown"), ...errorGroups()];
+  const failed = groups.filter((group) => !group.declined);
+  const including = total(failed) > 0 ? ", including " + plural(total(failed), "failed operation") + " that nobody had resolved" : "";
+  const message = "The proxy restarted at " + formatTime(Date.parse(proxy.status().started)) + ". Its memory store has forgotten all keys"
+    + including + ". Their retries are executed again, so look for duplicates.";
+  newReport(byId("forgotten"), { takesFocus: false }).show("warn", message, oldest(failed).map((key) => ({ key })));
+  forgetKeys(oldest(groups));
 }
 
 // followKeys reads the keys that the page shows outside its lists again, in the background.
@@ -255,17 +326,16 @@ function moveFocus(event) {
 export function initKeys(p) {
   proxy = p;
   initLookup(p);
-  initSubmit(p, show);
-  initErrors(p, show);
+  initSubmit(p, showKeys);
+  initErrors(p, showKeys);
   initDialog();
   byId("load-errors").addEventListener("click", () => (errorScan().running ? stopErrors() : loadErrors()));
-  byId("filter").addEventListener("change", show);
+  byId("filter").addEventListener("change", showKeys);
   byId("search").addEventListener("input", () => {
     setSearch(byId("search").value);
-    searchErrors();
-    show();
+    showKeys();
   });
-  byId("all").addEventListener("change", () => setSelected(boxes().map(keyOf), byId("all").checked));
+  byId("all").addEventListener("change", ({ target }) => setSelected(target.checked ? selectable : boxes().map(keyOf), target.checked));
   byId("clear").addEventListener("click", () => setSelected(selected(), false));
   byId("keys").addEventListener("change", ({ target }) => setSelected([keyOf(target)], target.checked));
   byId("keys").addEventListener("keydown", moveFocus);

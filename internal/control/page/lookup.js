@@ -1,9 +1,10 @@
 // Looking up and resolving a single key.
 
 import { correctErrors } from "./errors.js";
-import { byId, clockTime, element, recordedError, relativeTime, requestDetails, sameVersion, setText, formatDuration } from "./format.js";
+import { byId, clockTime, element, isDecline, recordedError, relativeTime, requestDetails, sameVersion, setText, formatDuration } from "./format.js";
 import { recordForm } from "./record.js";
 import { confirmExecuted, confirmRelease } from "./resolve.js";
+import { describeCause } from "./routes.js";
 
 const readTimeout = 15000; // milliseconds
 const labels = { free: "no entry", in_progress: "in flight", unknown: "unknown", completed: "completed", unreadable: "unreadable" };
@@ -14,7 +15,7 @@ let routes = []; // from GET /api/status
 let latestCall; // the only lookup whose result may be shown
 let shown; // {key, byClient, description, staleNote, reading} of the key that the panel follows
 
-const labelOf = (k) => (recordedError(k) ? "recorded error" : labels[k.state] || k.state);
+const labelOf = (k) => (isDecline(k) ? "decline" : recordedError(k) ? "recorded error" : labels[k.state] || k.state);
 
 const hasIdentityFields = () => byId("identity").children.length > 0;
 
@@ -35,7 +36,7 @@ function describe(k) {
       p.append(". Its lease is renewed while the request runs and has " + formatDuration(k.lease_left_seconds || 0) + " left.");
       break;
     case "unknown":
-      p.append("The request may or may not have been executed" + (k.cause ? " (cause: " + k.cause + ")" : ""));
+      p.append("The request may or may not have been executed" + (k.cause ? ". Its cause is " + describeCause(k) : ""));
       if (when) p.append(". The key was claimed ", when, by);
       p.append(". Retries are rejected" + left + ", or until the key is resolved.");
       break;
@@ -86,7 +87,7 @@ function showFound(k, { byClient, previous } = {}) {
 
   const line = element("div", "", "line");
   const pill = element("span", labelOf(k), "pill");
-  pill.dataset.tone = recordedError(k) ? "bad" : tones[k.state] || "neutral";
+  pill.dataset.tone = isDecline(k) ? "neutral" : recordedError(k) ? "bad" : tones[k.state] || "neutral";
   line.append(pill, element("strong", k.route || ""));
   if (k.key_source) line.append(element("span", "from " + k.key_source, "note"));
   if (previous) {
@@ -179,7 +180,8 @@ async function lookUp(call, show) {
   const [{ value, reason }] = await Promise.allSettled([call]);
   if (call !== latestCall) return false;
   shown = undefined;
-  if (reason) box.replaceChildren(element("p", reason.message, "error"));
+  if (reason?.status === 401) box.replaceChildren(); // the sign-in form reports this
+  else if (reason) box.replaceChildren(element("p", reason.message, "error"));
   else show(value);
   box.removeAttribute("aria-busy");
   return true;

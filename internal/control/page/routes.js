@@ -119,12 +119,20 @@ function showCard(card, route) {
   }
   const rejected = [formatCounts(route.conflicts), formatCounts(route.rejects)].filter(Boolean).join(", ");
   const unknown = formatCounts(route.unknown_outcomes);
-  setText(card.more, "In flight " + count(route.in_flight) + (route.waiting ? ", waiting " + count(route.waiting) : "") + ". Rejected so far: " + (rejected || "none") + "."
-    + (route.replayed_errors ? " Replayed server errors (5xx or error_if): " + count(route.replayed_errors) + "." : "")
-    + (unknown && " Unknown outcomes: " + unknown + ".")
+  setText(card.more, "In flight " + count(route.in_flight) + (route.waiting ? ", waiting " + count(route.waiting) : "") + ". Rejected since start: " + (rejected || "none") + "."
+    + (route.replayed_errors ? " Server errors (5xx or error_if) replayed since start: " + count(route.replayed_errors) + "." : "")
+    + (unknown && " Unknown outcomes since start, including resolved ones: " + unknown + ".")
     + (route.would ? " Outcomes in enforce mode would have been: " + (formatCounts(route.would) || "none yet") + "." : ""));
   showRule(card, route.settings);
+  card.unknownStatuses = route.settings?.find((s) => s.path === "unknown_statuses")?.value;
 }
+
+// gatewayStatuses returns the statuses behind the cause "gateway", as in "502/503/504", or "" for any
+// other cause. The store doesn't keep the one that a request got.
+export const gatewayStatuses = ({ cause, route }) => (cause === "gateway" && cards.get(route)?.unknownStatuses?.join("/")) || "";
+
+// describeCause returns the cause of a key or a group of keys, followed by any gatewayStatuses.
+export const describeCause = (k) => k.cause + (gatewayStatuses(k) && " (" + gatewayStatuses(k) + ")");
 
 // showRoutes renders a card for each route and returns the totals across all routes.
 export function showRoutes(into, routes) {

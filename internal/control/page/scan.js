@@ -1,24 +1,25 @@
 // A paginated background scan of the store for keys that are unknown or in flight.
 
-import { causeOf } from "./format.js";
+import { causeOf, isDecline } from "./format.js";
 import { trackReferences } from "./references.js";
-import { matcher } from "./search.js";
+import { newSearch } from "./search.js";
 
 export const maxKeys = 1000; // the most keys that are listed, or resolved in one call
 
 // Without an index, the store reads every key, and most pages have few results or none.
 const sparsePage = 100; // a page with fewer results is sparse
 const freePages = 10; // the sparse pages for each state that are read without a pause
-const pauseFactor = 19; // a pause, in multiples of its page's duration, for a duty cycle of 5%
+export const pauseFactor = 19; // a pause, in multiples of its page's duration, for a duty cycle of 5%
 
 let partial; // results of the scan in progress
 let complete; // results of the last complete scan
+let countersSeen; // the proxy's counters when that scan began
 let inFlightAt = 0; // when that scan started listing in-flight keys
 let running; // promise of the scan in progress
 let failure; // error of the last scan, until another one completes
 let nextScanAt = 0; // earliest start of the next scan
 let search = ""; // the text in the search box
-let matches = matcher("");
+let query = newSearch("");
 let searchEdits = 0; // number of changes to that text
 let searched = ""; // the search text, if it was unchanged throughout the last complete scan
 
@@ -28,19 +29,23 @@ export const selection = new Map();
 const sleep = (ms) => new Promise((done) => { setTimeout(done, ms); });
 const timestamp = (k) => Date.parse(k.since) || Number.MAX_SAFE_INTEGER; // as strings, ".5Z" would sort after ".51Z"
 const older = (a, b) => timestamp(a) - timestamp(b);
+const exactFirst = (keys) => keys.toSorted((a, b) => query.isExact(b) - query.isExact(a));
 const groupName = (k) => JSON.stringify([k.state, k.route, causeOf(k)]);
 
 // add adds a key to the group for its state, route and cause. A large group keeps only its oldest
 // and newest keys and those that are selected or match the search, and counts the rest.
 export function add(groups, k) {
   const name = groupName(k);
-  if (!groups.has(name)) groups.set(name, { state: k.state, route: k.route || "unknown route", cause: causeOf(k) || "unreadable", keys: new Map(), dropped: 0 });
+  if (!groups.has(name)) {
+    const labels = { state: k.state, route: k.route || "unknown route", cause: causeOf(k) || "unreadable", declined: isDecline(k) };
+    groups.set(name, { ...labels, keys: new Map(), dropped: 0 });
+  }
   const group = groups.get(name);
   group.keys.set(k.key_hash, k); // a scan may return a key twice
   if (group.keys.size <= 4 * maxKeys) return;
   const all = [...group.keys.values()].sort(older);
   const middle = all.splice(maxKeys, all.length - 2 * maxKeys);
-  const found = search ? middle.filter(matchesSearch).slice(0, maxKeys) : [];
+  const found = search ? exactFirst(middle.filter(query.matches)).slice(0, maxKeys) : [];
   const kept = new Set([...found, ...middle.filter((k) => selection.has(k.key_hash))]);
   group.dropped += middle.length - kept.size;
   group.keys = new Map([...all, ...kept].map((k) => [k.key_hash, k]));
@@ -57,7 +62,7 @@ export function pruneSelection(groups, isCovered) {
 
 // run scans the store, unknown outcomes first. To limit the load on the store, a long scan pauses
 // between pages, and the next scan is delayed by three times the duration of this one's requests.
-async function run(call) {
+async function run(call, counters) {
   let busy = 0;
   const found = new Map();
   const edits = searchEdits;
@@ -82,6 +87,7 @@ async function run(call) {
     } while (after);
   }
   complete = found;
+  countersSeen = counters;
   failure = undefined;
   references.finish();
   pruneSelection(found, (k) => k.state !== "completed");
@@ -92,10 +98,10 @@ async function run(call) {
 
 // advanceScan starts a scan if one is due and waits up to a second for it. A longer scan continues
 // in the background.
-export async function advanceScan(call) {
+export async function advanceScan(call, counters) {
   if (failure?.status === 401) failure = undefined; // the user has entered a new token since then
   if (!running && performance.now() >= nextScanAt) {
-    running = run(call).catch((error) => { failure = error; }).finally(() => { running = undefined; });
+    running = run(call, counters).catch((error) => { failure = error; }).finally(() => { running = undefined; });
   }
   if (running) await Promise.race([running, sleep(1000)]);
   if (failure) throw failure;
@@ -114,18 +120,26 @@ export function forget(keys) {
 // isComplete reports whether the results cover the whole store.
 export const isComplete = () => complete !== undefined;
 
-// setSearch sets the text that matchesSearch looks for.
+// unknownScan returns the start of the last complete scan, and whether the proxy's counters show no
+// unknown outcome since then.
+export const unknownScan = ({ started, unknown }) => ({
+  asOf: countersSeen?.time,
+  current: isComplete() && countersSeen.started === started && countersSeen.unknown === unknown,
+});
+
+// setSearch sets the text that searchKeys looks for.
 export function setSearch(text) {
   search = text.trim();
-  matches = matcher(search);
+  query = newSearch(search);
   searchEdits++;
   if (isSearching()) nextScanAt = 0;
 }
 
-export const searchText = () => search;
+// searchVersion returns a number that changes with each edit of the search text, or 0 without text.
+export const searchVersion = () => (search ? searchEdits : 0);
 
-// matchesSearch reports whether a key matches the search text.
-export const matchesSearch = (k) => matches(k);
+// searchKeys applies the search text to keys; see newSearch.
+export const searchKeys = (keys) => query.run(keys);
 
 // isSearching reports whether matches may be missing until the next scan, because the last scan
 // dropped keys before the search text was entered.
@@ -137,15 +151,16 @@ export const staleFor = () => (inFlightAt ? (performance.now() - inFlightAt) / 1
 // groupsOf returns the groups of unfinished keys in a state; see summarize.
 export const groupsOf = (state) => summarize(complete || partial, state);
 
-// summarize returns a scan's groups of keys in a state, largest first, as {route, cause, keys, count}.
+// summarize returns a scan's groups of keys in a state, largest first, as {route, cause, declined,
+// keys, count}.
 export function summarize(groups, state) {
   const found = [...groups?.values() || []].filter((group) => group.state === state);
   return found.map((group) => ({ ...group, keys: [...group.keys.values()], count: group.keys.size + group.dropped }))
     .filter((group) => group.count > 0).sort((a, b) => b.count - a.count);
 }
 
-// oldest returns the keys in groups that satisfy keep, oldest first.
-export const oldest = (groups, keep = () => true) => groups.flatMap((group) => group.keys).filter(keep).sort(older);
+// oldest returns the keys in groups, oldest first.
+export const oldest = (groups) => groups.flatMap((group) => group.keys).sort(older);
 
 // total returns the number of keys in groups.
 export const total = (groups) => groups.reduce((sum, group) => sum + group.count, 0);

@@ -14,7 +14,7 @@ const fold = (text) => text.trim().replace(unprintable, "\ufffd").normalize().to
 
 // matcher returns a function that reports whether a key's hash or request details contain text, or
 // are a truncated part of it.
-export function matcher(text) {
+function matcher(text) {
   const literal = fold(text);
   const decoded = fold(decodePath(text));
 
@@ -27,4 +27,43 @@ export function matcher(text) {
   };
   return (k) => literal === ""
     || [k.key_hash, k.reference, k.request_id, k.path, k.path ? k.method + " " + k.path : k.method].filter(Boolean).some(matches);
+}
+
+const identifiers = (k) => [k.key_hash, k.reference, k.request_id].filter(Boolean);
+
+// splitList splits text into lines, or else at commas and semicolons, or else at spaces. It removes
+// the quotes and punctuation around each item.
+function splitList(text) {
+  const separator = [/\n/, /[,;]/].find((s) => s.test(text)) ?? /\s/;
+  const items = text.split(separator).map((item) => item.replace(/^[\s"']+|[\s"',;]+$/g, ""));
+  return [...new Set(items)].filter(Boolean);
+}
+
+// newSearch returns a search for text. A single line is a list only if no key contains all of it,
+// because a reference can have spaces and commas. An item of a list must be a key's whole hash,
+// reference or request ID. A match that differs in case is not exact.
+export function newSearch(text) {
+  const contains = matcher(text);
+  const items = splitList(text);
+  const folded = new Set(items.map(fold));
+  const isListed = (k) => identifiers(k).some((id) => folded.has(fold(id)));
+  const hasOneOf = (values) => (k) => identifiers(k).some((id) => values.has(id));
+
+  return {
+    // matches and isExact decide which keys a scan must keep for run.
+    matches: (k) => contains(k) || isListed(k),
+    isExact: hasOneOf(new Set([text, ...items])),
+
+    // run returns the keys that are found, the set of exact matches among them, the values that are
+    // wanted, and those that are missing because no key has them.
+    run(keys) {
+      if (text === "") return { found: keys, exact: new Set(), wanted: [], missing: [] };
+      const containing = text.includes("\n") ? [] : keys.filter(contains);
+      const wanted = containing.length > 0 ? [text] : items;
+      const found = containing.length > 0 ? containing : keys.filter(isListed);
+      const present = new Set(found.flatMap(identifiers).map(fold));
+      const missing = wanted.filter((value) => !present.has(fold(value)));
+      return { found, exact: new Set(found.filter(hasOneOf(new Set(wanted)))), wanted, missing };
+    },
+  };
 }

@@ -15,7 +15,8 @@ const watches = new Set(); // the reports whose keys are still being read
 
 const keyRef = (k) => ({ key_hash: k.key_hash, since: k.since, cause: causeOf(k) });
 
-function forgetKeys(keys) {
+// forgetKeys removes keys from the lists.
+export function forgetKeys(keys) {
   forget(keys);
   forgetErrors(keys);
   onChange();

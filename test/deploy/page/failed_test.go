@@ -73,9 +73,7 @@ func TestRecordedErrors(t *testing.T) {
 	t.Parallel()
 	for name, store := range map[string]func(*testing.T) string{
 		"memory": func(*testing.T) string { return "" },
-		"redis": func(t *testing.T) string {
-			return `{type: redis, key_prefix: "idem:", redis: {url: "` + testenv.StartRedis(t).URL() + `/0"}}`
-		},
+		"redis":  redisStore,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -94,23 +92,13 @@ func testRecordedErrors(t *testing.T, store string) {
 	p.wantRetry(t, u, "inside-1", 200, 1)
 	p.wantRetry(t, u, "pay-1", 201, 1)
 	b := open(t, p.control, "/#token="+token, "")
-	b.waitText("#keys-note", "No unknown outcomes.")
-	b.waitPolls(2)
-	if strings.Contains(js[string](b, "document.body.innerText"), "nothing to resolve") {
-		t.Fatal(`the page says "nothing to resolve" while 22 keys are blocked`)
-	}
-	b.waitText("#summary-errors", "not loaded")
-	if n := b.countRequests("failed=true"); n != 0 {
-		t.Errorf("got %d requests for recorded errors before the operator asked for them", n)
-	}
-	b.screenshot("not-loaded")
+	b.waitText("#errors-note", "21 recorded errors and 1 decline as of")
 
-	// A search loads the errors. Polls don't repeat that scan, or clear the selection.
+	// Polls don't repeat the scan, or clear the selection.
 	p.wantRetry(t, u, "drop-1", 502, 1)
 	b.search("crash-07", "500")
 	b.click("#keys input")
-	b.waitText("#errors-note", "22 recorded errors as of")
-	b.waitText("#summary-errors .value", "22")
+	b.waitValue("errors", "21")
 	b.waitText("#totals", "20 with status 500")
 	scans := b.countRequests("failed=true")
 	b.waitPolls(3)
@@ -119,7 +107,7 @@ func testRecordedErrors(t *testing.T, store string) {
 	}
 	b.click("#details")
 	b.waitText("#found .pill[data-tone=bad]", "recorded error")
-	b.fill("#search", " ")
+	b.fill("#search", "-") // includes the decline
 	b.waitRows(23)
 	listed := js[[]string](b, "[...document.querySelectorAll('#keys .hash')].map((e) => e.textContent).sort()")
 	if want := p.failedHashes(t); !slices.Equal(listed, want) {
@@ -134,6 +122,8 @@ func testRecordedErrors(t *testing.T, store string) {
 
 	// The confirmation warns of errors that may be declines.
 	b.click("#all")
+	b.waitText("#all-text", "All 21 without the declines")
+	b.click("#keys tr:last-child input")
 	b.click("#release")
 	b.waitText("#confirm-declines:not([hidden])", "2 keys, listed first, have a 4xx response or an error inside a 2xx")
 	b.screenshot("declines")
@@ -143,7 +133,8 @@ func testRecordedErrors(t *testing.T, store string) {
 	b.click("#release")
 	b.click("#confirm-yes")
 	b.waitText("#resolved", "Released 21 keys.")
-	b.waitText("#summary-errors .value", "1")
+	b.waitValue("errors", "0")
+	b.waitValue("declines", "1")
 
 	for i := range 20 {
 		if i != 7 {
@@ -181,8 +172,6 @@ func TestInterruptedErrorScan(t *testing.T) {
 	}
 	t.Cleanup(shim.Close)
 	b := open(t, "http://"+shim.Addr(), "/#token="+token, networkError)
-	b.waitText("#summary-errors", "not loaded")
-	b.click("#summary-errors a")
 	b.waitText("#errors-note", "found in 1 page of keys so far")
 	b.screenshot("scanning")
 	b.click("#load-errors")
@@ -194,11 +183,11 @@ func TestInterruptedErrorScan(t *testing.T) {
 	shim.LoseReplies("failed=true", 100)
 	b.click("#load-errors")
 	b.waitText("#errors-note", "The scan failed.")
-	b.waitText("#summary-errors .value", "–")
+	b.waitValue("errors", "–")
+	b.waitText("#verdict", "Not all keys have been checked")
 
 	shim.LoseReplies("failed=true", 0)
-	b.click("#load-errors")
-	b.waitText("#errors-note", "1 recorded error as of")
+	b.waitText("#errors-note", "1 recorded error and 0 declines as of") // the page repeats a failed scan
 	b.search("crash-1", "500")
 	p.wantRetry(t, u, "crash-1", 500, 1)
 }
@@ -212,14 +201,12 @@ func TestSearchManyErrors(t *testing.T) {
 		p.wantRetry(t, u, fmt.Sprintf("decline-%04d", i), 402, 1)
 	}
 	b := open(t, p.control, "/#token="+token, "")
-	b.waitText("#summary-errors", "not loaded")
-	b.click("#load-errors")
-	b.waitText("#errors-note", "4,001 recorded errors as of")
+	b.waitText("#errors-note", "4,001 declines as of")
 	b.search("decline-2000", "402")
 	b.click("#keys input")
 	b.click("#release")
 	b.click("#confirm-yes")
-	b.waitText("#errors-note", "4,000 recorded errors as of")
+	b.waitText("#errors-note", "4,000 declines as of")
 	p.wantRetry(t, u, "decline-2000", 201, 2)
 	p.wantRetry(t, u, "decline-2001", 402, 1)
 }
@@ -232,8 +219,6 @@ func TestReferenceSharedWithError(t *testing.T) {
 	p.mustSend(t, 500, "/api/payments/a", "crash-1", `{"ref": "inv-1"}`)
 	p.mustSend(t, 502, "/api/payments/a", "drop-1", `{"ref": "inv-1"}`)
 	b := open(t, p.control, "/#token="+token, "")
-	b.waitRows(1)
-	b.fill("#search", "inv-1")
 	b.until("document.querySelectorAll('#keys .shared:not(:empty)').length === 2")
 }
 
@@ -314,7 +299,7 @@ func TestEveryOrderIsPaidOnce(t *testing.T) {
 	repaired.Store(true)
 
 	b := open(t, p.control, "/#token="+token, "")
-	b.waitRows(4)
+	b.waitRows(8)
 	for order := range charges {
 		reference := fmt.Sprint("order-", order)
 		b.search(reference, reference)

@@ -68,6 +68,9 @@ func TestLookUpAndFree(t *testing.T) {
 	b.fill("#token", "another-"+token)
 	b.click("#token-form button")
 	b.until("!document.querySelector('#open').hidden")
+	if strings.Contains(js[string](b, "document.body.textContent"), "The token was rejected") {
+		t.Error("the page still says that the token was rejected")
+	}
 
 	b.waitState("unknown") // the lookup result is still shown after signing in again
 	b.click("#found button.danger")

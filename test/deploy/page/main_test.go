@@ -161,11 +161,23 @@ func start(t *testing.T, s setup) *proxy {
 	if err := os.WriteFile(p.config, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	p.launch(t)
+	return p
+}
+
+// launch starts the proxy's process, and waits until it is ready.
+func (p *proxy) launch(t *testing.T) {
+	t.Helper()
 	cmd := testenv.Command(suite.binary, "serve", "--config", filepath.Base(p.config))
-	cmd.Dir = dir
+	cmd.Dir = filepath.Dir(p.config)
 	cmd.Env = append(cmd.Env, "HOSTNAME=instance-1")
 	p.Process = testenv.StartProcess(t, cmd, testenv.Responds(p.admin+"/readyz", http.StatusOK))
-	return p
+}
+
+// redisStore starts a Redis, and returns the settings of a store in it.
+func redisStore(t *testing.T) string {
+	t.Helper()
+	return `{type: redis, key_prefix: "idem:", redis: {url: "` + testenv.StartRedis(t).URL() + `/0"}}`
 }
 
 func (p *proxy) setToken(t *testing.T, token string) {

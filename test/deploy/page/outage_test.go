@@ -64,10 +64,10 @@ func TestReplayedErrorAndMissingReference(t *testing.T) {
 		p.mustSend(t, 201, "/pay", fmt.Sprint("pay-", i), "{}")
 	}
 	b.waitText("#warnings", "has had the route's reference")
-	b.waitText("#summary-errors", "not loaded")
 	p.mustSend(t, 500, "/pay", "error-1", "{}")
 	p.mustSend(t, 500, "/pay", "error-1", "{}")
-	b.waitText("#summary-errors", "retries got some")
+	b.waitValue("errors", "1")
+	b.waitText("#summary-replayed[data-tone=warn]", "1 with a server error")
 	b.screenshot("replayed-error")
 }
 
@@ -85,6 +85,7 @@ func TestDataLoss(t *testing.T) {
 	b.waitText("#health", "data lost")
 	b.waitText("#notices > [data-tone=bad]", "every key written before")
 	b.waitText("#summary-unknown", "some may be lost")
+	b.waitText("#verdict", "the store has lost keys")
 	b.click("#acknowledge")
 	b.click("#confirm-yes")
 	b.waitText("#health", "serving")

@@ -100,6 +100,7 @@ func TestFrozenProxy(t *testing.T) {
 	p.signal(t, syscall.SIGSTOP)
 	b.waitText("#health[data-tone=bad]", "unreachable")
 	b.waitText("#notices", "The data below is stale")
+	b.waitText("#verdict", "can't be checked")
 	b.screenshot("frozen")
 	p.signal(t, syscall.SIGCONT)
 	b.waitText("#health", "serving")
@@ -248,7 +249,7 @@ func TestReleaseChangedKeys(t *testing.T) {
 	}
 }
 
-func TestSuccessNamesKeysAndClears(t *testing.T) {
+func TestSuccessNamesKeys(t *testing.T) {
 	t.Parallel()
 	p, u := startWithUnknown(t, "drop-1", "drop-2", "drop-3")
 	b := open(t, p.control, "/#token="+token, "")
@@ -261,7 +262,6 @@ func TestSuccessNamesKeysAndClears(t *testing.T) {
 	b.waitText("#resolved", "drop-1")
 	b.waitText("#resolved [data-tone=good]", "drop-2")
 	b.screenshot("success")
-	b.until("document.querySelector('#resolved').innerText === ''")
 	p.wantRetry(t, u, "drop-1", 201, 2)
 	p.wantRetry(t, u, "drop-2", 201, 2)
 	p.wantRetry(t, u, "drop-3", 409, 1)

@@ -46,6 +46,24 @@ func TestHealthConditions(t *testing.T) {
 	b.resize(375, 812)
 }
 
+// A health condition for which the page has no text is shown with its code and its detail.
+func TestUnlistedCondition(t *testing.T) {
+	t.Parallel()
+	p := start(t, setup{upstream: newUpstream(t).URL, routes: routes})
+	b := open(t, p.control, "/#token="+token, "")
+	js[bool](b, `(() => {
+		const { json } = Response.prototype;
+		Response.prototype.json = async function () {
+			const body = await json.call(this);
+			body.conditions?.push({ code: "flooded", since: body.started, detail: "the cellar is wet" });
+			return body;
+		};
+		return true;
+	})()`)
+	b.waitText("#health[data-tone=warn]", "flooded")
+	b.waitText("#notices", "the cellar is wet")
+}
+
 // Every control can be operated with the keyboard, has a visible focus indicator, and has an
 // accessible name.
 func TestKeyboardAndNames(t *testing.T) {
@@ -75,7 +93,7 @@ func TestKeyboardAndNames(t *testing.T) {
 		order = append(order, at)
 	}
 	// Each route card has one tab stop, for its settings. The list of keys is a single tab stop.
-	want := []string{"undefined button", "undefined button", "load-errors", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "key-route", "key", "X-Account", "X-Tenant", "by-key button", "hash", "by-hash button", "undefined button", "undefined button", "undefined button"}
+	want := []string{"undefined button", "load-errors", "search", "filter-route", "filter-cause", "filter-age", "all", "undefined button", "key-route", "key", "X-Account", "X-Tenant", "by-key button", "hash", "by-hash button", "undefined button", "undefined button", "undefined button"}
 	if !slices.Equal(order, want) {
 		t.Errorf("tab order:\n%q, want\n%q", order, want)
 	}
