@@ -1,6 +1,7 @@
 package abuse
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"net/http"
@@ -159,7 +160,7 @@ func TestSlowPhotosLeaveRoomForStreams(t *testing.T) {
 		for range streams {
 			req := harness.Request{Target: "/chat", Key: harness.NewKey()}
 			first := p.Send(t, req).WantFresh(t, http.StatusOK)
-			if res := p.Send(t, req); string(res.Body) != string(first.Body) {
+			if res := p.Send(t, req); !bytes.Equal(res.Body, first.Body) {
 				t.Fatalf("a retry got %d with %d bytes, want the recorded stream", res.Status, len(res.Body))
 			}
 		}
