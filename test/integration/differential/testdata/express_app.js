@@ -36,7 +36,7 @@ app.post('/orders', express.json(), (req, res) => {
   execute(req);
   res.status(201).json(req.body);
 });
-app.use(express.raw({ type: () => true, limit: '10mb' }));
+app.use(express.raw({ type: () => true, limit: '16mb' }));
 app.all('/payments', (req, res) => res.redirect(308, req.url.replace('/payments', '/payments/')));
 app.all(/^\/payments\//, pay);
 app.all('/respond', (req, res) => {
