@@ -88,7 +88,7 @@ func failedAgainstBareScan(l *lab, size int) (result, error) {
 		const pageSize = 500 // as in `keys list`
 		keys := s.redis.Scan(l.ctx, 0, "idem:*", pageSize).Iterator()
 		found := 0
-		for keys.Next(l.ctx) {
+		for range keys.Vals(l.ctx) {
 			found++
 		}
 		if keys.Err() == nil && found < size {

@@ -100,8 +100,8 @@ func choose(only string) (chosen []feature, err error) {
 	return chosen, nil
 }
 
-// measureRow is like measure, but if the ratio seems to have doubled, it returns the median of three
-// results. One disturbed measurement therefore can't fail the run.
+// measureRow is like measure, but if the ratio seems to have doubled, it returns the median of
+// three results. One disturbed measurement therefore can't fail the run.
 func measureRow(ctx context.Context, program string, f feature, size int) (result, error) {
 	first, err := measure(ctx, program, f, size)
 	if err != nil || checkRatio(f, size, first) == nil {
