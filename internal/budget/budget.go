@@ -36,6 +36,9 @@ func (l Limit) FileIndex() int64 { return int64(l) / 3 }
 // responses.
 func (l Limit) ReceiveWindows() int64 { return int64(l) / 16 }
 
+// LargeEntry is the size of an entry for which LargeOperations is calculated.
+const LargeEntry = mib
+
 // LargeOperations returns how many store operations with a large entry may run concurrently, and
 // likewise how many large bodies may be parsed. No other limit counts the copies that they make.
 func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }

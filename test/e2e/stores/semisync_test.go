@@ -3,6 +3,7 @@ package stores
 import (
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -122,5 +123,42 @@ func TestNoWaitWithoutReplicaOrWithZero(t *testing.T) {
 			}
 			awaitReplicasBehind(t, p, 0)
 		})
+	}
+}
+
+// A record keeps its memory while it waits for the replica. A small container must still have room
+// for many records of a moderate size, or a distant replica would limit their rate.
+func TestLargeResponsesWaitForReplicaTogether(t *testing.T) {
+	t.Parallel()
+	const size = 100_000
+	master := testenv.StartRedis(t)
+	link := testenv.StartShim(t, master.Addr())
+	replicaSet{master, harness.StartRedisReplicaOf(t, link.Addr())}.awaitSync(t, master)
+	gate := harness.NewGate(t)
+	up := harness.NewUpstream(t, harness.Gated(gate, harness.Text(201, string(harness.RandomBody(1, size)))))
+	s := harness.RedisStoreAt(master.Addr(), harness.StoreTimeout)
+	p := harness.Start(t, harness.Config{
+		Store: s, UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
+		Env: []string{"GOMEMLIMIT=96MiB"}, // as in a container of 128 MiB
+	})
+
+	payments := newPayments(16)
+	pending := sendConcurrently(p, payments)
+	harness.Eventually(t, "all payments to run", func() bool { return len(up.Requests()) == len(payments) })
+	link.Pause()
+	gate.Open()
+	harness.Eventually(t, "the master to have every record", func() bool {
+		keys := master.Client().Keys(t.Context(), s.Prefix+"[^.]*").Val()
+		return !slices.ContainsFunc(keys, func(key string) bool { return master.Do("strlen", key).(int64) < size })
+	})
+	link.Resume()
+
+	for i, d := range pending {
+		first := d.Wait(t).WantFresh(t, 201)
+		p.SendUntilFinal(t, payments[i]).WantReplayOf(t, first)
+	}
+	up.WantExecutions(t, len(payments))
+	if n := strings.Count(p.Log.String(), "too many large responses"); n > 0 {
+		t.Errorf("%d records gave up waiting for the others, want none", n)
 	}
 }
