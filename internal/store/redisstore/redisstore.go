@@ -38,6 +38,7 @@ type Store struct {
 	states             sync.Map     // master address -> *masterState
 	connections        atomic.Int64 // number of connections opened so far
 	behind             replicaReport
+	hasHiddenReplicas  atomic.Bool // WAIT has found a replica that INFO hides
 
 	indexKey string
 	// why the server can't have an index, or ""; nil until that is known

@@ -35,7 +35,10 @@ func (s *Store) swapSemisync(
 	if isNewClaim(expected, next) {
 		lease = next.Lease
 	}
-	c := &change{store: s, ctx: ctx, id: id, expected: expected, next: next, found: found, swapped: swapped}
+	c := &change{
+		store: s, ctx: ctx, began: began, id: id, expected: expected, next: next,
+		found: found, swapped: swapped,
+	}
 	if err := semisync.Await(ctx, began.Add(semisync.Limit(lease)), c); err != nil {
 		return driver.Entry{}, false, err
 	}
@@ -72,6 +75,7 @@ func (s *Store) tryReplicas(id driver.ID) {
 type change struct {
 	store    *Store
 	ctx      context.Context
+	began    time.Time
 	id       driver.ID
 	expected driver.Version
 	next     driver.Entry
@@ -94,7 +98,8 @@ func (c *change) Ask(replicas int) semisync.Answer {
 		return semisync.Answer{Elsewhere: true}
 	}
 	if reply.replicas < replicas && reply.refusal == nil {
-		c.store.lookForSuccessor(c.id)
+		lost := err == nil && reply.version == "" && isNewClaim(c.expected, c.next)
+		c.store.suspectFailover(c.id, time.Since(c.began), lost)
 	}
 	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 		c.err = err // the master hangs, so a repetition would only double the wait

@@ -90,15 +90,23 @@ func rideOutFailovers(t *testing.T, s harness.Store, failOver func(up *harness.U
 // With two replicas, the one that is not promoted goes on acknowledging the old master's writes.
 func TestPlannedSentinelFailovers(t *testing.T) {
 	t.Parallel()
-	for _, replicas := range []int{1, 2} {
-		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
+	for name, tt := range map[string]struct {
+		replicas int
+		login    string
+	}{
+		"one replica":  {replicas: 1},
+		"two replicas": {replicas: 2},
+		"without INFO": {2, withoutInfo},
+	} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			set := startReplicaSet(t, replicas)
+			set := startReplicaSet(t, tt.replicas)
+			addUserWithoutInfo(set...)
 			master := set[0]
 			set.awaitSync(t, master)
 			sentinel := testenv.StartSentinel(t, "m", master)
 			sentinel.Do("sentinel", "set", "m", "down-after-milliseconds", 60_000)
-			store := harness.Store{YAML: fmt.Sprintf(`type: redis, key_prefix: "shop:", redis: {addresses: [%q], master_name: m}`, sentinel.Addr())}
+			store := harness.Store{YAML: fmt.Sprintf(`type: redis, key_prefix: "shop:", redis: {addresses: [%q], master_name: m, %s}`, sentinel.Addr(), tt.login)}
 
 			rideOutFailovers(t, store, func(up *harness.Upstream) {
 				harness.Eventually(t, "Sentinel to begin a failover", func() bool {
@@ -126,21 +134,47 @@ func TestPlannedSentinelFailovers(t *testing.T) {
 // still lead to the old master, which accepts writes until it is demoted.
 func TestPlannedFailoversBehindEndpoint(t *testing.T) {
 	t.Parallel()
-	set := startReplicaSet(t, 1)
-	set.awaitSync(t, set[0])
-	endpoint := testenv.StartShim(t, set[0].Addr())
-	rideOutFailovers(t, harness.RedisStoreAt(endpoint.Addr(), harness.DefaultTimeout), func(up *harness.Upstream) {
-		set[0], set[1] = set[1], set[0]
-		set[0].Do("replicaof", "no", "one")
-		endpoint.Redirect(set[0].Addr())
-		awaitPayments(t, up)
-		set.follow(t, set[0])
-		set.awaitSync(t, set[0])
-	})
+	for name, tt := range map[string]struct {
+		login    string
+		editInfo func(string) string
+	}{
+		"with INFO":        {},
+		"without INFO":     {login: withoutInfo},
+		"omitted replicas": {editInfo: replaceLines(`connected_slaves|slave\d|repl_backlog_active|master_replid2?`, "")},
+		"placeholder":      {editInfo: listPlaceholder},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			set := startReplicaSet(t, 1)
+			addUserWithoutInfo(set...)
+			set.awaitSync(t, set[0])
+			endpoint := testenv.StartShim(t, set[0].Addr())
+			addr := endpoint.Addr()
+			if tt.editInfo != nil {
+				addr = startInfoEditor(t, addr, tt.editInfo)
+			}
+
+			rideOutFailovers(t, harness.RedisStoreAt(addr, harness.DefaultTimeout, tt.login), func(up *harness.Upstream) {
+				set[0], set[1] = set[1], set[0]
+				set[0].Do("replicaof", "no", "one")
+				endpoint.Redirect(set[0].Addr())
+				awaitPayments(t, up)
+				set.follow(t, set[0])
+				set.awaitSync(t, set[0])
+			})
+		})
+	}
 }
 
 // A takeover doesn't pause the old master's clients, as a plain CLUSTER FAILOVER does.
 func TestPlannedClusterFailovers(t *testing.T) {
+	t.Parallel()
+	for name, login := range map[string]string{"with INFO": "", "without INFO": withoutInfo} {
+		t.Run(name, func(t *testing.T) { testPlannedClusterFailovers(t, login) })
+	}
+}
+
+func testPlannedClusterFailovers(t *testing.T, login string) {
 	t.Parallel()
 	var set replicaSet
 	bus := strconv.Itoa(testenv.FreePort())
@@ -153,8 +187,9 @@ func TestPlannedClusterFailovers(t *testing.T) {
 		return set[1].Client().Do(t.Context(), "cluster", "replicate", set[0].Do("cluster", "myid")).Err() == nil
 	})
 	set.awaitSync(t, set[0])
+	addUserWithoutInfo(set...)
 
-	rideOutFailovers(t, harness.RedisStoreAt(set[0].Addr(), harness.DefaultTimeout), func(up *harness.Upstream) {
+	rideOutFailovers(t, harness.RedisStoreAt(set[0].Addr(), harness.DefaultTimeout, login), func(up *harness.Upstream) {
 		// Cut the replication first, because the nodes of one machine agree within a millisecond.
 		set[0], set[1] = set[1], set[0]
 		set[0].Do("config", "set", "masterauth", "wrong")
