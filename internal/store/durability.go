@@ -30,23 +30,25 @@ const forgets = "the store forgets the key"
 var afterFirstClause = regexp.MustCompile(`[.;] .*`)
 
 // Durability is like Config.Durability, but queries the store's server for its persistence,
-// eviction, and replication until ctx is done. It writes nothing.
-func Durability(ctx context.Context, s driver.Store) (summary string, risks []string) {
+// eviction, and replication until ctx is done. It writes nothing. If a query fails, the summary and
+// the risks say that the durability is unknown.
+func Durability(ctx context.Context, s driver.Store) (summary string, risks []string, err error) {
 	switch s := unwrap(s).(type) {
 	case driver.Inspector:
 		settings, warnings, err := s.Inspect(ctx)
 		if err != nil {
-			return "durability unknown: " + strings.Join(strings.Fields(err.Error()), " "), []string{forgets}
+			return "durability unknown: " + strings.Join(strings.Fields(err.Error()), " "), []string{forgets}, err
 		}
 		for _, w := range warnings {
 			risks = append(risks, afterFirstClause.ReplaceAllString(w, ""))
 		}
 		slices.Sort(settings)
 		slices.Sort(risks)
-		return strings.Join(slices.Compact(settings), "; "), slices.Compact(risks)
+		return strings.Join(slices.Compact(settings), "; "), slices.Compact(risks), nil
 	case *filestore.Store:
-		return Config{Type: "file"}.Durability()
+		summary, risks = Config{Type: "file"}.Durability()
 	default:
-		return Config{Type: "memory"}.Durability()
+		summary, risks = Config{Type: "memory"}.Durability()
 	}
+	return summary, risks, nil
 }

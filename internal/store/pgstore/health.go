@@ -93,7 +93,10 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 	if err := s.queryRow(ctx, s.sql.inspect, nil, &fsync, &standbys, &synchronous); err != nil {
 		return nil, nil, err
 	}
-	risks, unindexed, _ := s.checkServer(ctx) // as in Check, an error only means fewer warnings
+	risks, unindexed, err := s.checkServer(ctx)
+	if !isConclusive(err) { // as in Check, a lasting error only means fewer warnings
+		return nil, nil, err
+	}
 	for _, w := range risks {
 		warnings = append(warnings, w.Text)
 	}

@@ -1,7 +1,10 @@
 package stores
 
 import (
+	"bytes"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"idemproxy/test/e2e/harness"
@@ -42,5 +45,69 @@ func TestStrictStoreCheck(t *testing.T) {
 			p.Launch("serve", "-c", p.ConfigFile)
 			check("beside the proxy")
 		})
+	}
+}
+
+// runStoreCheck runs `validate --check-store`, and returns its exit code and all of its output.
+func runStoreCheck(t *testing.T, s harness.Store) (exit int, output string) {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "idemproxy.yaml")
+	cfg := harness.Config{Store: s, UpstreamURL: "http://" + testenv.FreeAddr(), Routes: harness.PaymentsRoute}
+	harness.WriteFile(t, file, cfg.YAML(testenv.FreeAddr(), testenv.FreeAddr()))
+	exit, stdout, stderr := harness.Run(t, "validate", "--check-store", file)
+	return exit, stdout + stderr
+}
+
+// startStallingShim returns the address of a shim that withholds each request for which stalls
+// returns true, and all later ones on its connection.
+func startStallingShim(t *testing.T, target string, stalls func(request []byte) bool) string {
+	t.Helper()
+	shim := testenv.NewShim(target)
+	shim.OnRequest = func(request []byte) bool { return !stalls(request) }
+	if err := shim.Listen(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(shim.Close)
+	return shim.Addr()
+}
+
+// The check has several steps, each with its own queries. One that succeeds must not cover for the
+// others.
+func TestStoreCheckFailsIfAnyStepTimesOut(t *testing.T) {
+	t.Parallel()
+	postgres, redis := testenv.StartPostgres(t), testenv.StartRedis(t, harness.DurableRedisArgs...)
+	onPostgres := harness.PostgresStoreOn(postgres, harness.DefaultTimeout)
+	onRedis := harness.RedisStoreAt(redis.Addr(), harness.DefaultTimeout)
+	for name, tt := range map[string]struct {
+		store harness.Store
+		query string
+	}{
+		"PostgreSQL's standbys":     {onPostgres, "pg_stat_replication"},
+		"PostgreSQL's publications": {onPostgres, "pg_publication_tables"},
+		"Redis's appendfsync":       {onRedis, "appendfsync"},
+		"data loss":                 {onRedis, ".dataloss"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			addr := startStallingShim(t, tt.store.Addr, func(request []byte) bool { return bytes.Contains(request, []byte(tt.query)) })
+			exit, output := runStoreCheck(t, tt.store.Via(addr, harness.DefaultTimeout))
+			if exit != 1 || !strings.Contains(output, "could not be checked") {
+				t.Errorf("got exit code %d, want 1:\n%s", exit, output)
+			}
+		})
+	}
+}
+
+// A serverless PostgreSQL may let the first logins time out while it wakes up.
+func TestStoreCheckAfterLoginTimeout(t *testing.T) {
+	t.Parallel()
+	s := harness.PostgresStoreOn(testenv.StartPostgres(t), harness.DefaultTimeout)
+	var logins atomic.Int64
+	addr := startStallingShim(t, s.Addr, func(request []byte) bool {
+		return bytes.Contains(request, []byte("user\x00")) && logins.Add(1) <= 3 // one for each concurrent step
+	})
+	exit, output := runStoreCheck(t, s.Via(addr, harness.DefaultTimeout, "connect_timeout: 1s"))
+	if exit != 0 || !strings.Contains(output, "fsync off") {
+		t.Errorf("got exit code %d, want 0 and the server's settings:\n%s", exit, output)
 	}
 }
