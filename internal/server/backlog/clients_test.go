@@ -224,7 +224,7 @@ func TestOrderIsReversedOnlyWhileOldestClientsLeave(t *testing.T) {
 	} {
 		learn(t, func(l *learning) {
 			l.setRunning(1)
-			l.scope = scope{first: l.slots[0].traits}
+			l.scope = NewScope(&l.slots[0].source)
 			l.setLimit(1)
 			defer l.setLimit(0)
 			l.queue(4)

@@ -25,23 +25,32 @@ func (s *Source) traits(seed maphash.Seed) traits {
 	return t
 }
 
-// A scope is the set of requests that have everything that all rejected requests have in common.
-type scope struct {
+// A Scope is the set of requests that have everything that some failed requests have in common.
+type Scope struct {
+	seed   maphash.Seed
 	first  traits
 	varies [len(traits{})]bool
 }
 
-func (s *scope) has(t traits) bool {
-	for i := range t {
-		if !s.varies[i] && t[i] != s.first[i] {
+// NewScope returns the Scope of a single request.
+func NewScope(first *Source) *Scope {
+	seed := maphash.MakeSeed()
+	return &Scope{seed: seed, first: first.traits(seed)}
+}
+
+// Has reports whether source is in the scope.
+func (s *Scope) Has(source *Source) bool {
+	for i, trait := range source.traits(s.seed) {
+		if !s.varies[i] && trait != s.first[i] {
 			return false
 		}
 	}
 	return true
 }
 
-func (s *scope) add(t traits) {
-	for i := range t {
-		s.varies[i] = s.varies[i] || t[i] != s.first[i]
+// Add widens the scope so that it has source.
+func (s *Scope) Add(source *Source) {
+	for i, trait := range source.traits(s.seed) {
+		s.varies[i] = s.varies[i] || trait != s.first[i]
 	}
 }
