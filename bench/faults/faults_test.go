@@ -203,7 +203,7 @@ func TestReportFailsAndKeepsPages(t *testing.T) {
 		{"clients give up on a busy machine", short, position{stripeGo, kill, holding}, 50, 1, false, ""},
 		{"slow probe on a busy machine", short, position{stripeGo, database, holding}, lossLimit, 0, false, ""},
 		{"lost spike", short, position{stripeGo, "Traffic spike", holding}, 2 * rejectedInSpike, 0, true, "failed permanently"},
-		{"lost outage", short, position{stripeGo, "Database restarts", holding}, sentWithoutDatabase + 1, 0, true, "failed permanently"},
+		{"lost outage", short, position{stripeGo, "Database restarts", holding}, lossLimit + 1, 0, true, "failed permanently"},
 		{"lost backlog", short, position{stripeGo, slow, holding}, lossLimit + 1, 0, true, "failed permanently"},
 	} {
 		t.Run(test.name, func(t *testing.T) {

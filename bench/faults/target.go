@@ -30,8 +30,9 @@ const (
 	decidedByJitter = int(250 * time.Millisecond / interval)
 	// stripe-go can give up after 1.25 s, and a killed proxy may take 350 ms to start again.
 	outlastedByRestart = int((restartDelay + 350*time.Millisecond - 1250*time.Millisecond) / interval)
-	// The default probe passes, so every key of the outage and of the database's start gets a 500.
-	sentWithoutDatabase = int((databaseDowntime + 500*time.Millisecond) / interval)
+	// Three 500s make a streak. Before the database is back, two trials can fail, each beside a key
+	// that has just arrived.
+	sentInStreak = 3 + 2*2
 
 	// lossLimit applies to the operations that fail permanently although they were not in flight,
 	// also with -short. It is half a second of traffic, which gives the proxy time to detect an
@@ -49,8 +50,8 @@ var knownMisses = map[position]int{
 	{azcore, "Service starts slowly", holding}:                 sentBeforeStart,
 	{stripeGo, "Service starts slowly", holding}:               sentBeforeStart,
 	{stripeGo, "Service restarts behind nginx", releasing}:     decidedByJitter,
-	{azcore, "Database restarts", holding}:                     sentWithoutDatabase,
-	{stripeGo, "Database restarts", holding}:                   sentWithoutDatabase,
+	{azcore, "Database restarts", holding}:                     sentInStreak,
+	{stripeGo, "Database restarts", holding}:                   sentInStreak,
 	{stripeGo, "Database restarts", releasing}:                 decidedByJitter,
 	{stripeGo, "Database restarts", resending}:                 decidedByJitter,
 	{azcore, "Database restarts, with `health_path`", holding}: sentDuringProbe,
@@ -70,11 +71,10 @@ func (t *table) check(o options) error {
 				continue
 			}
 			name := t.library.name + " / " + r.fault.title + " / " + r.subject.title
-			known := knownMisses[position{t.library, r.fault.title, r.subject}]
-			if limit := max(lossLimit, known) * t.rounds; r.lost > limit {
+			if limit := lossLimit * t.rounds; r.lost > limit {
 				errs = append(errs, fmt.Errorf("%s: %d operations that were not in flight failed permanently, and the limit is %d", name, r.lost, limit))
 			}
-			limit := known * t.rounds
+			limit := knownMisses[position{t.library, r.fault.title, r.subject}] * t.rounds
 			if n := r.misses(results[0]); n > limit && !o.short {
 				errs = append(errs, fmt.Errorf("%s: the target was missed by %d, and the limit is %d", name, n, limit))
 			}

@@ -2,6 +2,7 @@ package admission
 
 import (
 	"net"
+	"net/http"
 	"strings"
 
 	"idemproxy/internal/dedup/policy"
@@ -18,9 +19,10 @@ type client struct {
 	tenant, identity uint64
 }
 
-// Identify notes the route of a request with a key, and whose operation it is.
-func (w *Waits) Identify(route string, op *policy.Operation) {
-	w.client = client{route: route, tenant: op.TenantDigest, identity: op.IdentityDigest}
+// Identify notes the rule of a request with a key, and whose operation it is.
+func (w *Waits) Identify(rule *policy.Rule, op *policy.Operation) {
+	w.client = client{route: rule.Name, tenant: op.TenantDigest, identity: op.IdentityDigest}
+	w.streak.applies = w.controller.AwaitsStreaks && rule.BlocksAfter(http.StatusInternalServerError)
 }
 
 func (w *Waits) source() backlog.Source {

@@ -16,8 +16,8 @@ func TestSource(t *testing.T) {
 	r.RemoteAddr = "[2001:db8::1]:4711"
 	r.Header.Set("Authorization", "Bearer x")
 	r.Header["X-Forwarded-For"] = []string{"made-up,192.0.2.1", "192.0.2.2"}
-	w := &Waits{request: r}
-	w.Identify("orders", &policy.Operation{TenantDigest: 1, IdentityDigest: 2})
+	w := &Waits{controller: new(Controller), request: r}
+	w.Identify(&policy.Rule{Name: "orders"}, &policy.Operation{TenantDigest: 1, IdentityDigest: 2})
 
 	want := backlog.Source{
 		Tenant: 1, Client: 2, Authorization: "Bearer x", Peer: "2001:db8::1", ForwardedFor: "made-up,192.0.2.1,192.0.2.2",

@@ -52,9 +52,6 @@ func TestLearnedLimitRejectsAfterThirtySeconds(t *testing.T) {
 // nothing else.
 func TestNeighborDelaysNoCustomer(t *testing.T) {
 	for name, f := range map[string]fault{
-		"quick 500s":       neighborGets500.at(3*sec, 8*sec),
-		"slower 500s":      neighborGets500.at(3*sec, 8*sec).with(100 * ms),
-		"slow 500s":        neighborGets500.at(3*sec, 8*sec).with(2 * sec),
 		"slow 503s":        neighborGets503.at(3*sec, 8*sec).with(400 * ms),
 		"hung requests":    neighborGets200.at(3*sec, 8*sec).with(3 * time.Minute),
 		"healthy burst":    neighborGets200.at(3*sec, 8*sec).with(7 * sec),

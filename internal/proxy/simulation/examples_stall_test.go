@@ -70,8 +70,9 @@ func TestSteadilySlowStoreQueuesNothing(t *testing.T) {
 // The store keeps getting slower, so claim after claim is late.
 func TestKeyIsReleasedAtMostOnce(t *testing.T) {
 	s := scenario{Interval: 20 * ms, Workers: 100}
-	for i := range time.Duration(12) {
-		s.Faults = append(s.Faults, storeSlow.at(i*sec, (i+1)*sec).with([]time.Duration{ms, 500 * ms, 1500 * ms}[i%3]))
+	for i := range 12 {
+		from := time.Duration(i) * sec
+		s.Faults = append(s.Faults, storeSlow.at(from, from+sec).with([]time.Duration{ms, 500 * ms, 1500 * ms}[i%3]))
 	}
 	r := run(t, s)
 	r.wantUnpaid(0)

@@ -17,8 +17,9 @@ import (
 // A commit that raises a ceiling must say why. A commit that lowers a total should lower its
 // ceiling.
 var (
-	ceilings      = totals{ranTwice: 116, lost: 770, gaveUp: 3220}
-	spikeCeilings = totals{ranTwice: 5, lost: 480, gaveUp: 1130}
+	ceilings         = totals{ranTwice: 116, lost: 725, gaveUp: 3220}
+	spikeCeilings    = totals{ranTwice: 5, lost: 480, gaveUp: 1130}
+	databaseCeilings = totals{ranTwice: 5, lost: 280, gaveUp: 600}
 )
 
 // totals counts what became of the customers' payments.

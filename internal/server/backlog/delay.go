@@ -30,6 +30,9 @@ type Delay struct {
 // IsZero reports whether nothing has delayed the key.
 func (d *Delay) IsZero() bool { return d.since.IsZero() }
 
+// Since returns when the key began to wait.
+func (d *Delay) Since() time.Time { return d.since }
+
 // Block notes that the key waits for something other than a turn. If that is its first wait, it
 // counts from began.
 func (d *Delay) Block(began time.Time) {

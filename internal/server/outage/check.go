@@ -49,13 +49,13 @@ func (h *host) blamesPath(probeBegan time.Time) bool {
 	return !h.hasPassed() && !h.checkBegan.IsZero() && !probeBegan.Before(h.checkBegan)
 }
 
-// logPass reports, once each, that health_path works or that it doesn't exist. A service whose
+// logPass reports, once each, that health_path answers or that it doesn't exist. A service whose
 // catch-all handler accepts only POST answers 405 for a missing path.
 func (d *Detector) logPass(status int) {
 	if status == http.StatusNotFound || status == http.StatusMethodNotAllowed {
 		d.suggest(&d.suggestedOtherPath,
 			fmt.Sprintf("upstream.health_path answers %d, so it checks nothing; correct the path and restart the proxy", status))
 	} else {
-		d.verified.Do(func() { d.options.Log.Info("health_path verified", zap.Int("status", status)) })
+		d.answered.Do(func() { d.options.Log.Info("health_path answers", zap.Int("status", status)) })
 	}
 }

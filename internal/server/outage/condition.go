@@ -12,6 +12,10 @@ import (
 // there are no probes.
 const staleAfter = 15 * time.Second
 
+// manyErrorsHint covers the errors that package streak ignores.
+const manyErrorsHint = "every response has an error inside a 2xx; check that error_if matches no success; " +
+	"if the service answers so while its database is down, set upstream.health_path to a path that checks the database"
+
 // advice returns a suggestion about health_path if the probe has proved useless for h, and
 // otherwise "".
 func (d *Detector) advice(h *host) string {
@@ -23,7 +27,7 @@ func (d *Detector) advice(h *host) string {
 	case h.failures.falseAlarms == maxFalseAlarms && h.failures.isRecent():
 		return "requests keep failing although the probe passes; if a gateway answers it without the service, set upstream.health_path to a path that reaches the service"
 	case h.state == up && h.errorsInARow >= manyErrors && h.serverErrors.isRecent():
-		return "requests keep getting 500, or matching error_if, although the probe passes; check that error_if matches no success; if a dependency such as the database is down, upstream.health_path should check it"
+		return manyErrorsHint
 	default:
 		return ""
 	}

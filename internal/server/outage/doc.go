@@ -21,6 +21,7 @@
 //
 // Each value of the Host header has its own state; see host.go. Only a failed probe marks a host as
 // down. Failed requests never do, because one client's bad requests could then stop all others.
+// Package streak gives a series of 500s a weaker effect.
 //
 //	state       new keys           next state
 //	up          go ahead           suspected, after an unknown outcome or another host's outage

@@ -312,7 +312,7 @@ func (p *Proxy) AwaitReloads(t *testing.T, result string, times float64) {
 // may start.
 func (p *Proxy) AwaitHealthPath(t *testing.T) {
 	t.Helper()
-	p.AwaitLog(t, "health_path verified")
+	p.AwaitLog(t, "health_path answers")
 	time.Sleep(200 * time.Millisecond) // the least time between two probes that 500s start
 }
 

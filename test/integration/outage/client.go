@@ -100,7 +100,7 @@ func (c *Client) Send(t *testing.T, n int) {
 // began earlier would make the proxy ignore health_path.
 func (c *Client) AwaitHealthPath(t *testing.T) {
 	t.Helper()
-	testenv.Eventually(t, "health_path to pass", func() bool { return strings.Contains(c.Log.String(), "health_path verified") })
+	testenv.Eventually(t, "health_path to pass", func() bool { return strings.Contains(c.Log.String(), "health_path answers") })
 	time.Sleep(200 * time.Millisecond) // the least time between two probes that 500s start
 }
 

@@ -1,0 +1,46 @@
+package streak
+
+import (
+	"cmp"
+	"time"
+)
+
+// memory is the number of successes that define what is usual.
+const memory = 256
+
+// usual holds moving averages over the latest successes.
+type usual struct {
+	successes int // at most memory
+	latest    time.Time
+
+	errors          float64 // the 500s between two successes
+	gap, squaredGap float64 // the seconds between two successes
+	seconds         float64 // that a success takes
+}
+
+// add notes the success of a request that was sent at the given time, after a number of 500s.
+func (u *usual) add(sent time.Time, errors int) {
+	now := time.Now()
+	gap := now.Sub(cmp.Or(u.latest, now)).Seconds()
+	u.latest = now
+	u.successes = min(u.successes+1, memory)
+
+	n := float64(u.successes)
+	u.errors += (float64(errors) - u.errors) / n
+	u.gap += (gap - u.gap) / n
+	u.squaredGap += (gap*gap - u.squaredGap) / n
+	u.seconds += (now.Sub(sent).Seconds() - u.seconds) / n
+}
+
+func (u *usual) duration() time.Duration { return time.Duration(u.seconds * float64(time.Second)) }
+
+// hadChances reports whether d is enough time for the usual traffic to succeed many times.
+func (u *usual) hadChances(d time.Duration) bool {
+	if u.successes < minLength || u.gap == 0 {
+		return false
+	}
+	// This is the mean wait from a random moment. Unlike the mean gap, it is long if the successes
+	// come in bursts.
+	wait := u.squaredGap / (2 * u.gap)
+	return d.Seconds() >= chances*wait
+}
