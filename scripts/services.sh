@@ -8,7 +8,7 @@
 # changes nothing on the system. On other systems the tests that need them are skipped,
 # or the script fails if CI=true.
 #
-# Some programs, such as Chromium and Tomcat, only work when they are installed. With
+# Some programs, such as Chromium, Tomcat and WordPress, only work when they are installed. With
 # CI=true or INSTALL_PACKAGES=true, root therefore installs missing packages, without
 # starting or enabling their services. The `stores` group of `make test` is never installed.
 # The `docker` and `kube` groups are never unpacked, because their programs are copied into images.
@@ -41,22 +41,28 @@ requirements() {
 		requirements bench
 		requirements promtool
 		cat <<-END
+			/usr/lib/python3/dist-packages/django python3-django
 			/usr/lib/python3/dist-packages/fastapi python3-fastapi
 			/usr/lib/python3/dist-packages/flask python3-flask
 			/usr/lib/python3/dist-packages/gunicorn python3-gunicorn
 			/usr/lib/python3/dist-packages/psycopg2 python3-psycopg2
 			/usr/lib/python3/dist-packages/uvicorn python3-uvicorn
+			/usr/share/doc/php-mysql php-mysql
+			/usr/share/wordpress/index.php wordpress
 			apache2 libapache2-mod-php
 			caddy caddy
 			curl curl
 			h2load nghttp2-client
 			jq jq
 			lighttpd lighttpd
+			mariadb mariadb-client-core
+			mariadbd mariadb-server-core
 			nghttpx nghttp2-proxy
 			node nodejs
 			npm npm
 			openssl openssl
 			pgbouncer pgbouncer
+			php php-cli
 			python3 python3
 			uwsgi-core uwsgi-plugin-python3
 		END

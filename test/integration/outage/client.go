@@ -1,6 +1,6 @@
 // Package outage counts the operations that an outage costs behind real gateways and with real
-// databases. Run the tests with "make test SUITE=integration". The test with WordPress is in
-// test/deploy/forms, and uses this package's Client.
+// databases. Run the tests with "make test SUITE=integration". A test in test/deploy/forms also
+// uses this package's Client.
 package outage
 
 import (

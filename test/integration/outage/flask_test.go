@@ -23,20 +23,27 @@ func python(args ...string) *exec.Cmd {
 	return cmd
 }
 
-// A shop is testdata/shop.py, served by three gunicorn workers.
+// A shop is a Python module in testdata, served by three gunicorn workers.
 type shop struct {
+	module    string
 	addr, url string
 	server    *testenv.Process
 	db        *testenv.PostgresServer
 }
 
+// startShop starts testdata/shop.py, which uses Flask.
 func startShop(t *testing.T) *shop {
+	t.Helper()
+	return startShopFrom(t, "shop")
+}
+
+func startShopFrom(t *testing.T, module string) *shop {
 	t.Helper()
 	if out, err := python("-c", "import flask, gunicorn, psycopg2").CombinedOutput(); err != nil {
 		testenv.Unavailable(t, "Flask, gunicorn, and psycopg2 are missing; run make test SUITE=integration: %v\n%s", err, out)
 	}
 	addr := testenv.FreeAddr()
-	s := &shop{addr: addr, url: "http://" + addr, db: testenv.StartPostgres(t)}
+	s := &shop{module: module, addr: addr, url: "http://" + addr, db: testenv.StartPostgres(t)}
 	s.db.Exec("CREATE TABLE payments (item text)")
 	s.start(t)
 	return s
@@ -45,7 +52,7 @@ func startShop(t *testing.T) *shop {
 func (s *shop) start(t *testing.T) {
 	t.Helper()
 	cmd := python("-m", "gunicorn", "--chdir", "testdata", "--bind", s.addr, "--workers", "3", "--preload",
-		"--env", "DATABASE_URL="+s.db.URL(), "shop:app")
+		"--env", "DATABASE_URL="+s.db.URL(), s.module+":app")
 	s.server = testenv.StartProcess(t, cmd, testenv.Responds(s.url+"/health", 200))
 	t.Cleanup(s.stop)
 }

@@ -1,0 +1,85 @@
+package outage
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"idemproxy/test/support/testenv"
+)
+
+// startWordPress starts WordPress on PHP's own server and MariaDB. Its packages load files from
+// absolute paths, so they must be installed, and not just unpacked.
+func startWordPress(t *testing.T) site {
+	t.Helper()
+	const installed = "/usr/share/wordpress"
+	if _, err := os.Stat(installed); err != nil {
+		testenv.Unavailable(t, "WordPress is not installed; run make test SUITE=integration as root with INSTALL_PACKAGES=true: %v", err)
+	}
+	dir := t.TempDir()
+	must(t, os.CopyFS(dir, os.DirFS("testdata/wordpress")))
+	for _, name := range []string{"wp-admin", "wp-includes", "wp-load.php", "wp-settings.php"} {
+		must(t, os.Symlink(filepath.Join(installed, name), filepath.Join(dir, name)))
+	}
+	db := &mariaDB{t: t, dir: t.TempDir(), addr: testenv.FreeAddr()}
+	must(t, os.Mkdir(filepath.Join(db.dir, "wordpress"), 0o700))
+	db.start()
+
+	php := func(args ...string) *exec.Cmd {
+		cmd := testenv.Command(testenv.RequireProgram(t, "php"), args...)
+		cmd.Dir = dir
+		cmd.Env = append(testenv.Environ(), "DATABASE="+db.addr)
+		return cmd
+	}
+	output(t, php("install.php"))
+	addr := testenv.FreeAddr()
+	server := php("-d", "auto_prepend_file="+filepath.Join(dir, "prepend.php"), "-S", addr, "-t", installed)
+	testenv.StartProcess(t, server, testenv.Listens(addr))
+
+	return site{
+		url: "http://" + addr, path: "/wp-admin/admin-post.php", query: "?action=pay",
+		stopDatabase: db.stop, startDatabase: db.start,
+		payments: func() string { return db.query("SELECT item FROM wordpress.payments") },
+	}
+}
+
+// A mariaDB is a MariaDB server that accepts any user.
+type mariaDB struct {
+	t         *testing.T
+	dir, addr string
+	process   *testenv.Process
+}
+
+func (db *mariaDB) portFlag() string { return "--port=" + strconv.Itoa(testenv.Port(db.addr)) }
+
+func (db *mariaDB) start() {
+	args := strings.Fields("--no-defaults --user=root --skip-grant-tables --skip-innodb --default-storage-engine=MyISAM --socket=mysql.sock --bind-address=127.0.0.1")
+	cmd := testenv.Command(testenv.RequireProgram(db.t, "mariadbd"), append(args, "--datadir="+db.dir, db.portFlag())...)
+	db.process = testenv.StartProcess(db.t, cmd, testenv.Listens(db.addr))
+}
+
+func (db *mariaDB) stop() { db.process.Stop(syscall.SIGTERM, testenv.Timeout) }
+
+func (db *mariaDB) query(sql string) string {
+	return output(db.t, exec.Command(testenv.RequireProgram(db.t, "mariadb"), "--no-defaults", "--host=127.0.0.1", db.portFlag(), "--execute", sql))
+}
+
+func output(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", cmd, err, out)
+	}
+	return string(out)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
