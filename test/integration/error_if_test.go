@@ -335,7 +335,7 @@ func testGRPCServerErrors(t *testing.T, route string, sendsMessage bool) {
 	for _, row := range rows {
 		listed = append(listed, row[slices.Index(header, "reference")])
 	}
-	if slices.Sort(listed); !slices.Equal(listed, []string{"13", "14", "15", "2", "4"}) {
-		t.Errorf("got the failed calls %q, want those with the codes 2, 4, 13, 14, and 15", listed)
+	if slices.Sort(listed); !slices.Equal(listed, []string{"13", "14", "15", "2", "4", "8"}) {
+		t.Errorf("got the failed calls %q, want those with the codes 2, 4, 8, 13, 14, and 15", listed)
 	}
 }
