@@ -38,7 +38,7 @@ services:
     restart: unless-stopped
 
   # Redis syncs every write to the volume and never evicts a key. If it lost a key, a retry would
-  # execute again. 256mb holds about 200,000 operations a day with 1 kB responses, and further keys get 503.
+  # execute again. When Redis is full, new keys get 503. To size it, see docs/operations/stores.md#capacity.
   redis:
     image: redis:7-alpine
     command: redis-server --appendonly yes --appendfsync always --maxmemory 256mb --maxmemory-policy noeviction --protected-mode no

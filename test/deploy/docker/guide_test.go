@@ -413,9 +413,68 @@ func (p *project) addIdentity(t *testing.T) {
 	p.edit(t, p.rules(), `# Your identity goes here.*`, "identity_header: X-Account\n    replay_scope_headers: []")
 }
 
+// ports returns the ports that a service publishes in compose.yaml.
+func (p *project) ports(t *testing.T, service string) []string {
+	t.Helper()
+	var file struct {
+		Services map[string]struct{ Ports []string }
+	}
+	check(t, yaml.Unmarshal([]byte(read(t, filepath.Join(p.dir, "compose.yaml"))), &file))
+	return file.Services[service].Ports
+}
+
+func (p *project) setPorts(t *testing.T, service string, ports []string) {
+	t.Helper()
+	text, err := json.Marshal(ports)
+	check(t, err)
+	p.merge(t, fmt.Sprintf("services: {%s: {ports: %s}}", service, text))
+}
+
+// movePort moves the clients' port to another service, and leaves any other port where it is.
 func (p *project) movePort(t *testing.T, from, to string) {
 	t.Helper()
-	p.merge(t, fmt.Sprintf(`services: {%s: {ports: null}, %s: {ports: ["%s:8080"]}}`, from, to, strings.TrimPrefix(p.url, "http://")))
+	published := strings.TrimPrefix(p.url, "http://") + ":"
+	p.setPorts(t, from, slices.DeleteFunc(p.ports(t, from), func(port string) bool { return strings.HasPrefix(port, published) }))
+	p.setPorts(t, to, []string{published + "8080"})
+}
+
+// addStatusPage adds the settings of the status page, to which step 6 links.
+func (p *project) addStatusPage(t *testing.T) {
+	t.Helper()
+	run(t, p.follow(t, reference, "/dev/urandom"))
+	before := p.ports(t, p.proxy)
+	p.merge(t, p.adapt(reference.block(t, "CONTROL_LISTEN: ")))
+	p.setPorts(t, p.proxy, append(before, p.ports(t, p.proxy)...))
+}
+
+// wantStatusPage checks that the control API accepts the token from addStatusPage.
+func (p *project) wantStatusPage(t *testing.T) {
+	t.Helper()
+	testenv.Eventually(t, "the status page accepts the token", func() bool {
+		return p.shell(`curl -f -H "Authorization: Bearer $(cat private/control.token)" http://`+p.host+":9091/api/status").Run() == nil
+	})
+}
+
+// awaitReload waits until the last line that step 6 finds in the log contains result.
+func (p *project) awaitReload(t *testing.T, result string) {
+	t.Helper()
+	testenv.Eventually(t, "the last line of step 6 says "+result, func() bool {
+		out, _ := p.follow(t, guide, "--since 1m").Output() // grep fails until there is a line
+		lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+		return strings.Contains(lines[len(lines)-1], result)
+	})
+}
+
+// editRules follows step 6: it adds a route, and replaces the proxy to turn on the status page.
+func (p *project) editRules(t *testing.T) {
+	t.Helper()
+	p.edit(t, p.rules(), `\z`, guide.block(t, "ttl: 72h"))
+	p.awaitReload(t, "configuration reloaded")
+
+	p.addStatusPage(t)
+	run(t, p.follow(t, guide, "--force-recreate"))
+	p.wantStatusPage(t)
+	p.awaitApplication(t)
 }
 
 // addSecondInstance follows step 7.
@@ -435,12 +494,16 @@ func (p *project) addSecondInstance(t *testing.T, s shape) {
 // merge applies settings to compose.yaml as a JSON merge patch (RFC 7386), in which null deletes.
 func (p *project) merge(t *testing.T, settings string) {
 	t.Helper()
+	// The YAML library drops tags, so a plain string stands in for this one.
+	const reset, placeholder = "!reset []", "RESET"
+	prepare := strings.NewReplacer(reset, placeholder, `"127.0.0.1:`, `"`+p.host+":")
 	var file, patch any
-	check(t, yaml.Unmarshal([]byte(read(t, filepath.Join(p.dir, "compose.yaml"))), &file))
-	check(t, yaml.Unmarshal([]byte(strings.ReplaceAll(settings, `"127.0.0.1:`, `"`+p.host+":")), &patch))
+	check(t, yaml.Unmarshal([]byte(prepare.Replace(read(t, filepath.Join(p.dir, "compose.yaml")))), &file))
+	check(t, yaml.Unmarshal([]byte(prepare.Replace(settings)), &patch))
+
 	text, err := yaml.Marshal(merged(file, patch))
 	check(t, err)
-	p.write(t, "compose.yaml", string(text))
+	p.write(t, "compose.yaml", strings.ReplaceAll(string(text), placeholder, reset))
 }
 
 func merged(target, patch any) any {
@@ -472,6 +535,7 @@ func (p *project) isReplayed(t *testing.T) bool {
 	return err == nil && strings.Contains(strings.ToLower(string(out)), "x-idempotent-replay: true")
 }
 
+// TestGuide follows all steps of the guide in order, including the optional ones.
 func TestGuide(t *testing.T) {
 	parallel(t)
 	// Docker resolves a name on the first network that has it, in alphabetical order.
@@ -503,9 +567,12 @@ func TestGuide(t *testing.T) {
 			if s.check != nil {
 				s.check(t, p)
 			}
+			run(t, p.follow(t, guide, "keys list --failed"))
 
 			paid := p.pay(t)
+			p.editRules(t)
 			p.addSecondInstance(t, s)
+			p.wantStatusPage(t)
 			testenv.Eventually(t, "the project responds", func() bool { return p.isReplayed(t) })
 			for _, proxy := range p.bothProxies() {
 				p.awaitRotation(t, proxy, paid)
@@ -530,27 +597,20 @@ func TestEditingRules(t *testing.T) {
 		t.Errorf("the list doesn't show the reference:\n%s", listed)
 	}
 	validate := func() *exec.Cmd { return p.shell(find(t, guide.block(t, "--strict --check-store"), ".*validate.*")) }
-	awaitReload := func(result string) {
-		testenv.Eventually(t, "the last line of step 6 says "+result, func() bool {
-			out, _ := p.follow(t, guide, "--since 1m").Output() // grep fails until there is a line
-			lines := strings.Split(strings.TrimSpace(string(out)), "\n")
-			return strings.Contains(lines[len(lines)-1], result)
-		})
-	}
 
 	p.flawless(t, func() {
 		p.edit(t, p.rules(), `\z`, strings.ReplaceAll(guide.block(t, "ttl: 72h"), "/orders", "/payments"))
-		awaitReload("configuration reloaded")
+		p.awaitReload(t, "configuration reloaded")
 		wantExit(t, validate(), 0, ": ok (2 routes)")
 
 		// validate accepts this change, but a reload doesn't.
 		undo := p.edit(t, p.rules(), "ttl: 72h", "fingerprint: {parts: [method, path]}")
-		awaitReload("configuration rejected")
+		p.awaitReload(t, "configuration rejected")
 		undo()
-		awaitReload("configuration reloaded")
+		p.awaitReload(t, "configuration reloaded")
 
 		undo = p.edit(t, p.rules(), "ttl: 72h", "scope_by_route: true")
-		awaitReload("configuration rejected")
+		p.awaitReload(t, "configuration rejected")
 		wantExit(t, validate(), 2, "key settings changed")
 		wantExit(t, p.follow(t, guide, "--force-recreate"), 2, "key settings changed")
 		undo()

@@ -150,8 +150,7 @@ func TestMetricsAndStatusPage(t *testing.T) {
 	s.adopt(t, p)
 	p.addSecondInstance(t, s)
 
-	run(t, p.follow(t, reference, "/dev/urandom"))
-	p.merge(t, reference.block(t, "CONTROL_LISTEN: "))
+	p.addStatusPage(t)
 	p.write(t, "prometheus.yml", "global: {scrape_interval: 1s}\n"+
 		strings.Replace(reference.block(t, "scrape_configs"), "shop-app-idemproxy-1", p.compose(t, "ps", "--format", "{{.Name}}", p.proxy), 1))
 	p.merge(t, `services:
@@ -160,12 +159,10 @@ func TestMetricsAndStatusPage(t *testing.T) {
     command: [--config.file=/prometheus.yml, --storage.tsdb.path=/prometheus]
     volumes: ["./prometheus.yml:/prometheus.yml:ro"]
     ports: ["127.0.0.1:9092:9090"]`)
-	p.edit(t, "compose.yaml", `extends: app-idemproxy`, "${0}\n    ports: !reset []")
 	p.up(t)
 
-	status := "http://" + p.host + ":9091/api/status"
-	run(t, p.shell(`curl -f -H "Authorization: Bearer $(cat private/control.token)" `+status))
-	if res := traffic.Get(t.Context(), client, status); res.Status != http.StatusUnauthorized {
+	p.wantStatusPage(t)
+	if res := traffic.Get(t.Context(), client, "http://"+p.host+":9091/api/status"); res.Status != http.StatusUnauthorized {
 		t.Errorf("got %v without the token, want 401", res)
 	}
 	testenv.Eventually(t, "Prometheus has the metrics", func() bool {
