@@ -357,6 +357,28 @@ func TestPreflightValidatesExistingConfigMapOfLocalStore(t *testing.T) {
 	}
 }
 
+// The chart can't read an existing ConfigMap, so the program has to choose between the two values.
+func TestDrainDelayWithExistingConfigMap(t *testing.T) {
+	for _, tc := range []struct{ values, server, want string }{
+		{"", "", "5s"},
+		{"", "drain_delay: 2s", "2s"},
+		{"", "drain_delay: 0s", "0s"},
+		{"config: {server: {drain_delay: 20s}}", "", "20s"},
+		{"terminationGracePeriodSeconds: 60, config: {server: {drain_delay: '${DELAY:-7s}'}}", "", "7s"},
+	} {
+		found := render(t, file(t, "{existingConfigMap: mine, "+tc.values+"}"))
+		pod := found[slices.IndexFunc(found, func(o object) bool { return o.Kind == "Deployment" })].pod()
+		cmd := testenv.Command(testenv.RequireBinary(t), "validate", "--print", file(t, "{upstream: {url: 'http://app'}, store: {type: memory}, server: {"+tc.server+"}}"))
+		for _, v := range pod.Spec.Containers[0].Env {
+			cmd.Env = append(cmd.Env, v.Name+"="+v.Value)
+		}
+		out, err := cmd.Output()
+		if got := regexp.MustCompile(`drain_delay: \S+`).Find(out); err != nil || string(got) != "drain_delay: "+tc.want {
+			t.Errorf("%+v: got %q, error %v", tc, got, err)
+		}
+	}
+}
+
 // TestCopiesOfContainers checks that the plain manifests match the other definitions of their
 // containers.
 func TestCopiesOfContainers(t *testing.T) {

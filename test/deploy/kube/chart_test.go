@@ -100,6 +100,24 @@ func TestStandaloneRollouts(t *testing.T) {
 	})
 }
 
+// The user's file has no drain_delay, so the pods must get the chart's.
+func TestRolloutsWithExistingConfigMap(t *testing.T) {
+	n := newNamespace(t)
+	n.kubectl("create", "configmap", "mine", "--from-literal", `idemproxy.yaml=
+upstream: {url: "http://shop"}
+store:
+  type: redis
+  key_prefix: "shop:"
+  redis: {url: "redis://idemproxy-redis:6379/0", password_file: /etc/idemproxy/redis/redis-password}
+routes: [{name: payments, path: /payments}]`)
+	n.installStandalone(time.Second, "{existingConfigMap: mine, redis: {enabled: true}}")
+
+	n.requireFlawless("idemproxy", 0, func() {
+		n.restart("deployment/idemproxy")
+		n.restart("deployment/idemproxy")
+	})
+}
+
 func TestStandaloneUpgrades(t *testing.T) {
 	n := newNamespace(t)
 	values := standaloneValues + "onConfigChange: reload\n"

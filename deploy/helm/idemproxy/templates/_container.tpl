@@ -16,6 +16,10 @@ env:
     value: /etc/idemproxy/config/idemproxy.yaml
   - name: POD_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  {{- if .Values.existingConfigMap }}
+  - name: CHART_DRAIN_DELAY # only a default; IDEMPROXY_SERVER_DRAIN_DELAY would override the file
+    value: {{ (include "idemproxy.config" . | fromYaml).server.drain_delay | quote }}
+  {{- end }}
 ports:
   - name: idem-http
     containerPort: {{ include "idemproxy.port" (list . "server" ":8080") }}
