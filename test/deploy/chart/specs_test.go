@@ -206,7 +206,7 @@ func TestKeyPrefix(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, notes, _ = strings.Cut(notes, "NOTES:")
-		if !strings.Contains(notes, "under "+want+" (config.store.key_prefix)") || !strings.Contains(notes, "need the same prefix") {
+		if !strings.Contains(notes, "under "+want+" (config.store.key_prefix)") || !strings.Contains(notes, "canary or blue/green release this store and prefix") {
 			t.Errorf("%s: the notes don't explain the prefix:\n%s", values, notes)
 		}
 	}

@@ -63,8 +63,20 @@ func (n *namespace) quickExample() (dir string) {
 	return dir
 }
 
-// TestHelmGuide follows the guide to add the sidecar to a chart from helm create, which is already
-// installed.
+// checkResult follows step 4 for the pods that have the given label.
+func (n *namespace) checkResult(dir, label string) {
+	n.t.Helper()
+	ours := strings.NewReplacer("https://shop.example.com", n.url("shop"), "Authorization: Bearer key-of-acme", "X-Account: acme",
+		"app.kubernetes.io/name=shop", label)
+	if out := n.shell(dir, ours.Replace(guideBlock(n.t, "test-1"))); !strings.Contains(out, "X-Idempotent-Replay: true") {
+		n.t.Errorf("got no replay:\n%s", out)
+	}
+	n.shell(dir, ours.Replace(guideBlock(n.t, `grep '"reference"'`)))
+	n.shell(dir, guideBlock(n.t, "keys list --failed"))
+}
+
+// TestHelmGuide follows all steps of the guide in order, including the optional ones, with a chart
+// from helm create that is already installed.
 func TestHelmGuide(t *testing.T) {
 	n := newNamespace(t)
 	parent := t.TempDir()
@@ -83,6 +95,7 @@ func TestHelmGuide(t *testing.T) {
 	edit(t, values, "\nsecurityContext: {}", "\nsecurityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}")
 	edit(t, template, "value: "+bootDelay.String(), "value: 2s")
 	n.run("", "helm", "install", "shop", dir, "--wait")
+	original := read(t, template)
 
 	n.step("add the sidecar", func(n *namespace) {
 		edit(n.t, values, "livenessProbe:\n  httpGet:\n    path: /\n    port: http", "livenessProbe:\n  httpGet:\n    path: /\n    port: 8080")
@@ -100,11 +113,7 @@ func TestHelmGuide(t *testing.T) {
 			n.t.Errorf("the first upgrade prints more than warnings:\n%s", out)
 		}
 		n.awaitRollout("deployment/shop")
-		check := strings.NewReplacer("https://shop.example.com", n.url("shop"), "Authorization: Bearer key-of-acme", "X-Account: acme")
-		if out := n.shell(dir, check.Replace(guideBlock(n.t, "test-1"))); !strings.Contains(out, "X-Idempotent-Replay: true") {
-			n.t.Errorf("got no replay:\n%s", out)
-		}
-		n.shell(dir, guideBlock(n.t, `grep '"reference"'`))
+		n.checkResult(dir, "app.kubernetes.io/name=shop")
 		firstPort := "kubectl get deployment/shop --output 'jsonpath={.spec.template.spec.containers[0].ports[0].containerPort}'"
 		if got := n.shell(dir, firstPort); got != "18080" {
 			n.t.Errorf("the chart's port-forward takes port %s, want the proxy's", got)
@@ -126,6 +135,41 @@ func TestHelmGuide(t *testing.T) {
 			n.t.Errorf("got the pods %v, want two instead of %v", after, pods)
 		}
 	})
+	n.step("add a canary", func(n *namespace) { n.addCanary(dir) })
+	n.step("remove the sidecar, and then Redis", func(n *namespace) {
+		write(n.t, template, original)
+		n.requireSwitch(false, func() {
+			n.shell(dir, guideBlock(n.t, "helm dependency update"))
+			n.awaitRollout("deployment/shop")
+		})
+		edit(n.t, values, "redis: {enabled: true", "redis: {enabled: false")
+		n.shell(dir, guideBlock(n.t, "helm dependency update"))
+		if got := n.kubectl("get", "statefulsets", "--output", "name"); got != "" {
+			n.t.Errorf("got %s, want no Redis", got)
+		}
+	})
+}
+
+// addCanary installs a second release of the chart in dir, checks that each release replays the
+// payments of the other, and uninstalls it.
+func (n *namespace) addCanary(dir string) {
+	n.t.Helper()
+	earlier := n.payments("shop")
+	values := strings.ReplaceAll(guideBlock(n.t, "# canary.yaml"), "NAMESPACE", n.name)
+	printed := n.shell(dir, guideBlock(n.t, "kubectl get configmap"))
+	for _, setting := range []string{`key_prefix: "(.*?)"`, `url: "(.*?)"`} {
+		if value := regexp.MustCompile(setting).FindStringSubmatch(values)[1]; !strings.Contains(printed, value) {
+			n.t.Errorf("the running release's configuration doesn't have %s:\n%s", value, printed)
+		}
+	}
+
+	write(n.t, dir+"/canary.yaml", values)
+	n.shell(dir, guideBlock(n.t, "--values canary.yaml"))
+	n.requireReplays("shop-canary", earlier)
+	n.requireReplays("shop", n.payments("shop-canary"))
+
+	n.run("", "helm", "uninstall", "shop-canary", "--wait")
+	n.requireReplays("shop", earlier)
 }
 
 // TestLaterChanges follows the guide to add a route and an identity while a key is held.
@@ -137,12 +181,7 @@ func TestLaterChanges(t *testing.T) {
 	n.awaitKeySettings("deployment/shop")
 	completed, held := n.payments("shop"), n.holdKey()
 	routes := guideBlock(t, "&default {")
-	write(t, dir+"/kustomization.yaml", read(t, dir+"/kustomization.yaml")+"configMapGenerator: [{name: idemproxy, files: [idemproxy.yaml]}]\n")
-	edit(t, dir+"/sidecar-patch.yaml", "      initContainers:\n        - name: idemproxy\n", `      volumes: [{name: rules, configMap: {name: idemproxy}}]
-      initContainers:
-        - name: idemproxy
-          volumeMounts: [{name: rules, mountPath: /etc/idemproxy}]
-`)
+	mountRoutes(t, dir)
 
 	n.step("a route with an identity stalls the rollout", func(n *namespace) {
 		write(n.t, dir+"/idemproxy.yaml", replace(n.t, routes, "ttl: 72h", "identity_header: X-Account"))
@@ -186,6 +225,17 @@ func TestLaterChanges(t *testing.T) {
 	})
 }
 
+// mountRoutes makes the Kustomize example in dir read its routes from idemproxy.yaml.
+func mountRoutes(t *testing.T, dir string) {
+	t.Helper()
+	write(t, dir+"/kustomization.yaml", read(t, dir+"/kustomization.yaml")+"configMapGenerator: [{name: idemproxy, files: [idemproxy.yaml]}]\n")
+	edit(t, dir+"/sidecar-patch.yaml", "      initContainers:\n        - name: idemproxy\n", `      volumes: [{name: rules, configMap: {name: idemproxy}}]
+      initContainers:
+        - name: idemproxy
+          volumeMounts: [{name: rules, mountPath: /etc/idemproxy}]
+`)
+}
+
 // holdKey kills the proxies during a payment, and returns its key once the outcome is unknown.
 func (n *namespace) holdKey() string {
 	n.t.Helper()
@@ -210,17 +260,42 @@ func (n *namespace) requireHeld(key, code string) {
 	}
 }
 
-// TestMonitoring follows the guide to scrape the metrics and to open the status page.
-func TestMonitoring(t *testing.T) {
+// TestKustomizeGuide follows all steps of the guide in order, including the optional ones, with an
+// application that is already running.
+func TestKustomizeGuide(t *testing.T) {
 	n := newNamespace(t)
-	n.installRedis()
 	dir := n.quickExample()
-	n.shell(dir, guideBlock(t, "create secret generic idemproxy-control"))
-	write(t, dir+"/status-patch.yaml", guideBlock(t, "name: IDEMPROXY_CONTROL_LISTEN"))
-	write(t, dir+"/kustomization.yaml", "resources: [shop.yaml]\n"+guideBlock(t, "replacements:"))
-	edit(t, dir+"/kustomization.yaml", "replacements:", "  - path: status-patch.yaml\nreplacements:")
-	n.shell(dir, guideBlock(t, "apply --kustomize"))
+	n.deployShop("apply", "--filename", dir+"/shop.yaml")
+	apply := func(n *namespace) {
+		n.shell(dir, guideBlock(n.t, "apply --kustomize"))
+		n.awaitRollout("deployment/shop")
+	}
 
+	var earlier []string
+	n.step("add the sidecar", func(n *namespace) {
+		n.shell(deploy+"/..", guideBlock(n.t, "redis.yaml"))
+		patch := dir + "/sidecar-patch.yaml"
+		for _, m := range regexp.MustCompile(`(?m)^#   (- .*(REFERENCE_JSON|X-Account|REPLAY_SCOPE).*\n)`).FindAllStringSubmatch(read(n.t, patch), -1) {
+			edit(n.t, patch, "          env:\n", "          env:\n            "+strings.Replace(m[1], "/order_id", "/order_no", 1))
+		}
+		write(n.t, dir+"/kustomization.yaml", "resources: [shop.yaml]\n"+guideBlock(n.t, "replacements:"))
+		apply(n)
+		n.checkResult(dir, "app=shop")
+		earlier = n.payments("shop")
+	})
+	n.step("add routes", func(n *namespace) {
+		write(n.t, dir+"/idemproxy.yaml", guideBlock(n.t, "&default {"))
+		mountRoutes(n.t, dir)
+		n.shell(dir, guideBlock(n.t, "/dev/stdin"))
+		apply(n)
+	})
+	n.step("turn on the status page", func(n *namespace) {
+		n.shell(dir, guideBlock(n.t, "create secret generic idemproxy-control"))
+		write(n.t, dir+"/status-patch.yaml", guideBlock(n.t, "name: IDEMPROXY_CONTROL_LISTEN"))
+		edit(n.t, dir+"/kustomization.yaml", "replacements:", "  - path: status-patch.yaml\nreplacements:")
+		apply(n)
+		n.requireReplays("shop", earlier)
+	})
 	n.step("metrics", func(n *namespace) {
 		// The cluster has no Prometheus Operator, so the test finds the PodMonitor's targets
 		// itself.
@@ -252,6 +327,10 @@ func TestMonitoring(t *testing.T) {
 				n.t.Errorf("token %q: got %s, want %d", token, res.Status, want)
 			}
 		}
+	})
+	n.step("remove the sidecar", func(n *namespace) {
+		n.requireSwitch(false, func() { n.deployShop("rollout", "undo", "deployment/shop", "--to-revision", "1") })
+		n.requireSamePods("apply", "--filename", dir+"/shop.yaml")
 	})
 }
 
