@@ -20,11 +20,15 @@ import (
 
 const pauseHelp = `Restart the upstream without failing requests.
 
-The proxy queues new requests, waits for in-flight requests to finish, and resumes once
-COMMAND has run and the upstream is ready. It waits at most 5 seconds for unguarded GET and
-HEAD requests. COMMAND is not run if other requests take longer than half of the --for
-duration. The proxy also resumes if the full duration elapses or "idemproxy pause" exits.
-If the probe has ever passed, new keys then wait for it, as after a refused connection.
+The proxy holds new requests, and waits for the running ones to finish. COMMAND then runs, and
+the proxy resumes when the upstream is ready. If the running requests take longer than half of
+the --for duration, COMMAND is not run. Unguarded GET and HEAD requests are given only 5 seconds.
+
+The pause also ends when the --for duration is over, or when "idemproxy pause" exits. If the
+upstream is still down at that time, requests with new keys wait as in any outage, provided
+that the upstream has passed the proxy's health probe before.
+
+Keep the pause shorter than the timeout of any service that calls the upstream.
 
 A pause affects one instance. If several instances share the upstream, pause all of them.
 
@@ -37,11 +41,13 @@ On Linux, root and the proxy's user can pause the local instance without any fla
 and otherwise selects the local instance by server.listen. For other instances, pass
 --control and --token-file.
 
-By default, the upstream is ready when a connection to it stays open for one second and
-upstream.health_path passes the probe, unless the proxy has found that path to be wrong.
-Without that setting, / must respond if it did before.
-With --ready, it is ready when the given path returns a status other than 404, 500, 502, 503,
-or 504. These requests have the Host of the latest guarded request that succeeded.
+By default, the upstream is ready when a connection to it stays open for one second, and
+upstream.health_path passes the health probe. The proxy skips a health_path that it has found
+to be wrong. If no health_path is set, it probes / instead, provided that / has responded before.
+
+With --ready, the upstream is ready when the given path returns a status other than 404, 500,
+502, 503, or 504. The proxy polls that path with the Host header of the latest guarded request
+that succeeded.
 
 Exit codes: the exit code of COMMAND, or 1 if COMMAND was not run or the upstream did not
 become ready.`

@@ -167,7 +167,7 @@ func TestHostBesideRouteForAnotherPath(t *testing.T) {
 	p.Send(t, order("south.example.com", "/refund")).WantRejected(t, 422, "key_reuse")
 	up.WantExecutions(t, 1)
 	_, g := validateStrictly(t, p)
-	if !slices.Equal(g[0].Shares, []string{"two"}) || states(g[0].Replays, "host") || !states(g[1].Replays, "on the same host unless the key is random") {
+	if !slices.Equal(g[0].Shares, []string{"two"}) || states(g[0].Replays, "host") || !states(g[1].Replays, "if the key can be guessed, the host must match") {
 		t.Errorf("got guarantees %+v, want shared keys, and a statement about hosts only for route two", g)
 	}
 }
@@ -222,7 +222,7 @@ func TestSharedQuotaIsReported(t *testing.T) {
 	for settings, says := range map[string]string{
 		"tenant_header: X-Shop":      "another client has used its key or quota",
 		"tenant_header: Host":        "another client has used its key or quota",
-		"identity_header: X-Account": "another client has sent its X-Account and used its key or quota",
+		"identity_header: X-Account": "another client has used its key or quota by sending the same X-Account",
 	} {
 		t.Run(settings, func(t *testing.T) {
 			t.Parallel()

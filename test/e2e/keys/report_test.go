@@ -219,11 +219,11 @@ func (t *trial) require(harm string, stated bool) {
 	}
 }
 
-// statesChange reports whether a clause says "has another X" for a value that differs between a and
+// statesChange reports whether a clause says "has a different X" for a value that differs between a and
 // b.
 func statesChange(clauses []string, a, b attempt) bool {
 	for _, name := range a.differences(b) {
-		if states(clauses, "retry has another", name) {
+		if states(clauses, "retry has a different", name) {
 			return true
 		}
 	}

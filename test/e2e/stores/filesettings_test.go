@@ -18,7 +18,7 @@ func TestChangedKeySettingsInFileStore(t *testing.T) {
 	before := harness.Config{Store: harness.FileStoreAt(path), UpstreamURL: up.URL, Routes: "  - {name: payments, path: /pay}"}
 	after := before
 	after.Routes = "  - {name: payments, path: /pay, identity_header: X-Account}"
-	wantCheck(t, after, 0, "not checked", "no such file")
+	wantCheck(t, after, 0, "nothing to compare yet", "normal before the first start")
 	if _, err := os.Stat(dir); err == nil {
 		t.Error("validate created the store's directory")
 	}
@@ -28,7 +28,7 @@ func TestChangedKeySettingsInFileStore(t *testing.T) {
 	req := harness.Request{Key: harness.NewKey(), Header: harness.AccountHeader()}
 	p.Send(t, req).WantFresh(t, 201)
 	wantCheck(t, after, 0, "not checked", "in use by another process")
-	if _, stdout, _ := harness.Run(t, "validate", "--check-store", p.ConfigFile); !strings.Contains(stdout, ": valid, but key settings were not compared") {
+	if _, stdout, _ := harness.Run(t, "validate", "--check-store", p.ConfigFile); !strings.Contains(stdout, ": valid, but the store's key settings could not be read") {
 		t.Errorf("the verdict on a locked file is:\n%s", stdout)
 	}
 	p.Stop()
