@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/server/backlog"
 )
 
 // These tests cover the rules of package streak. The first ones count the losses of an outage, and
@@ -121,6 +122,16 @@ func TestBrokenNeighborDelaysNoOtherKey(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The broken client's keys are more than may wait, and the others need their turns.
+func TestBrokenClientLeavesRoomToWait(t *testing.T) {
+	runSite(t, func(s *site) {
+		s.Backlog = backlog.NewQueue(4)
+		s.start(&traffic{to: sec, rate: 20, service: answer(200, 75*ms)})
+		s.start(&traffic{name: "broken", client: always("neighbor"), from: 2 * sec, to: 9 * sec, rate: 400, service: answer(500, ms)})
+		s.wantUnharmed(s.start(&traffic{from: 6 * sec, to: 6100 * ms, rate: 200, service: answer(200, 200*ms)}), 5*sec)
+	})
 }
 
 // Each payment has a path of its own.

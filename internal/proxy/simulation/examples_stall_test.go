@@ -67,6 +67,20 @@ func TestSteadilySlowStoreQueuesNothing(t *testing.T) {
 	r.since(drainFactor * latency).wantWait(latency + 100*ms)
 }
 
+// If each slow claim counted as a stall, the releases would cause further ones, without an end.
+func TestSlowStoreIsNoEndlessStall(t *testing.T) {
+	const latency = 1500 * ms
+	s := scenario{Interval: 25 * ms, Work: 100 * ms, Faults: []fault{storeSlow.at(3*sec, 25*sec).with(latency)}}
+	r := run(t, s)
+	r.wantLost(0)
+	r.since(3*sec + drainFactor*latency).wantWait(latency + stallMargin)
+
+	s.Faults = []fault{shardSlow.at(3*sec, 15*sec).with(latency)}
+	r = run(t, s)
+	r.wantLost(0)
+	r.wantWait(latency + stallMargin)
+}
+
 // The store keeps getting slower, so claim after claim is late.
 func TestKeyIsReleasedAtMostOnce(t *testing.T) {
 	s := scenario{Interval: 20 * ms, Workers: 100}

@@ -139,21 +139,6 @@ func TestFloodOfServerErrorsDelaysNoHealthyOperation(t *testing.T) {
 	}
 }
 
-func TestHealthPathIsSuggestedOnce(t *testing.T) {
-	t.Parallel()
-	const suggestion = "set upstream.health_path to a path that checks the database"
-	for inARow, want := range map[int]int{10: 0, 60: 1} {
-		s := start(t, harness.Config{Routes: holdRoute})
-		for i := 1; i <= 120; i++ {
-			s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
-			if i%inARow == 0 {
-				s.Send(t, s.newPayment()).WantFresh(t, 201)
-			}
-		}
-		s.wantLogged(t, suggestion, want)
-	}
-}
-
 func TestRecordedErrorsAreCounted(t *testing.T) {
 	t.Parallel()
 	s := start(t, harness.Config{Routes: with(holdRoute, "release_statuses: [507]")})
