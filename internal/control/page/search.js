@@ -30,6 +30,7 @@ function matcher(text) {
 }
 
 const identifiers = (k) => [k.key_hash, k.reference, k.request_id].filter(Boolean);
+const exactIdentifiers = (k) => identifiers(k.reference_inexact ? { ...k, reference: "" } : k);
 
 // splitList splits text into lines, or else at commas and semicolons, or else at spaces. It removes
 // the quotes and punctuation around each item.
@@ -41,13 +42,15 @@ function splitList(text) {
 
 // newSearch returns a search for text. A single line is a list only if no key contains all of it,
 // because a reference can have spaces and commas. An item of a list must be a key's whole hash,
-// reference or request ID. A match that differs in case is not exact.
+// reference or request ID. A match is not exact if it differs in case, or if the proxy has altered
+// the reference.
 export function newSearch(text) {
   const contains = matcher(text);
   const items = splitList(text);
   const folded = new Set(items.map(fold));
   const isListed = (k) => identifiers(k).some((id) => folded.has(fold(id)));
-  const hasOneOf = (values) => (k) => identifiers(k).some((id) => values.has(id));
+  const hasOneOf = (values) => (k) => exactIdentifiers(k).some((id) => values.has(id));
+  let isOneValue = false; // stays set, or resolving the key would turn its reference into a list
 
   return {
     // matches and isExact decide which keys a scan must keep for run.
@@ -59,10 +62,11 @@ export function newSearch(text) {
     run(keys) {
       if (text === "") return { found: keys, exact: new Set(), wanted: [], missing: [] };
       const containing = text.includes("\n") ? [] : keys.filter(contains);
-      const wanted = containing.length > 0 ? [text] : items;
-      const found = containing.length > 0 ? containing : keys.filter(isListed);
-      const present = new Set(found.flatMap(identifiers).map(fold));
-      const missing = wanted.filter((value) => !present.has(fold(value)));
+      isOneValue ||= containing.length > 0;
+      const wanted = isOneValue ? [text] : items;
+      const found = isOneValue ? containing : keys.filter(isListed);
+      const present = new Set(found.flatMap(exactIdentifiers));
+      const missing = wanted.filter((value) => !present.has(value));
       return { found, exact: new Set(found.filter(hasOneOf(new Set(wanted)))), wanted, missing };
     },
   };

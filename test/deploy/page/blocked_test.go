@@ -71,12 +71,12 @@ func (b *tab) scanAgain() {
 func (b *tab) releaseAll(n int) {
 	b.t.Helper()
 	b.click("#all")
-	if got, want := b.text("#release"), fmt.Sprintf("Release %d keys…", n); got != want {
+	if got, want := b.text("#release"), fmt.Sprintf("Release %d key", n); !strings.HasPrefix(got, want) {
 		b.t.Fatalf("got the button %q, want %q", got, want)
 	}
 	b.click("#release")
 	b.click("#confirm-yes")
-	b.waitText("#resolved", fmt.Sprintf("Released %d keys.", n))
+	b.waitText("#resolved", fmt.Sprintf("Released %d key", n))
 }
 
 func TestAllClear(t *testing.T) {

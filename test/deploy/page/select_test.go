@@ -68,8 +68,10 @@ func TestExactMatchComesFirst(t *testing.T) {
 	}
 	b.checkAccessibility("exact")
 
-	b.paste("#search", "order-1")
-	b.waitText("#match-note", "No key has exactly this reference")
+	for _, text := range []string{"ORDER-12", "order-1"} {
+		b.paste("#search", text)
+		b.waitText("#match-note", "No key has exactly this reference")
+	}
 }
 
 func TestSearchForList(t *testing.T) {
@@ -110,6 +112,11 @@ func TestSearchForList(t *testing.T) {
 			t.Errorf("%q: got %q, want %q", text, got, want)
 		}
 	}
+
+	// Once that key is resolved, a part of its reference must not select another.
+	b.paste("#search", "Smith, crash-3")
+	b.releaseAll(1)
+	b.waitRows(0)
 }
 
 func TestReportStaysAndCanBeCopied(t *testing.T) {
