@@ -10,8 +10,8 @@ import (
 )
 
 // Without upstream.capacity, every new key needs a slot in the Controller's Limiter, after any turn
-// in the backlog. It waits for that slot only during a spike, and is rejected if it gets none, or
-// briefly after a stall of the store.
+// in the backlog. During a spike, it waits for that slot, and is rejected if it gets none. After a
+// stall of the store, it waits briefly, and then goes ahead.
 
 // A client holds the parts of a backlog.Source that the HTTP request doesn't show.
 type client struct {

@@ -22,8 +22,7 @@ type streakState struct {
 // mustAwaitStreak reports whether a streak of 500s makes the request wait.
 func (w *Waits) mustAwaitStreak() bool {
 	mayWait := w.streak.applies && !w.streak.passes && !w.round.isTrial
-	w.round.awaitsStreak = mayWait && w.controller.Streaks.Holds(w.source)
-	return w.round.awaitsStreak
+	return mayWait && w.controller.Streaks.Holds(w.source)
 }
 
 // awaitStreak waits until the streak ends or lets the request pass, or for at most limit.
