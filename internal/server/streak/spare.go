@@ -26,10 +26,10 @@ func (t *Tracker) Terms(id string, since time.Time) Terms {
 		terms.SparedAt = t.incidentBegan.Add(t.spareTime)
 	}
 
-	// The key decides, so that neither a retry nor another instance draws again.
-	isDrawn := crc32.ChecksumIEEE([]byte(id))%sparedShare == 0
+	// The choice depends only on the key, so a retry or another instance makes the same one.
+	isAlwaysSpared := crc32.ChecksumIEEE([]byte(id))%sparedShare == 0
 	s := t.current.Load()
-	terms.IsSpared = isDrawn || s == nil || !t.usual.hadChances(since.Sub(s.began))
+	terms.IsSpared = isAlwaysSpared || s == nil || !t.usual.hadChances(since.Sub(s.began))
 	return terms
 }
 

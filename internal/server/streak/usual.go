@@ -5,8 +5,10 @@ import (
 	"time"
 )
 
-// memory is the number of successes that define what is usual.
-const memory = 256
+const (
+	memory       = 256 // the number of successes that define what is usual
+	minSuccesses = 3   // fewer don't show what is usual
+)
 
 // usual holds moving averages over the latest successes.
 type usual struct {
@@ -36,7 +38,7 @@ func (u *usual) duration() time.Duration { return time.Duration(u.seconds * floa
 
 // hadChances reports whether d is enough time for the usual traffic to succeed many times.
 func (u *usual) hadChances(d time.Duration) bool {
-	if u.successes < minLength || u.gap == 0 {
+	if u.successes < minSuccesses || u.gap == 0 {
 		return false
 	}
 	// This is the mean wait from a random moment. Unlike the mean gap, it is long if the successes
