@@ -78,7 +78,7 @@ function verdict(status, { unknown, errors, now, unreachable }) {
   }
   const asOf = Math.min(unknown.asOf, errors.asOf);
   const tone = now - asOf < allClearLifetime ? "good" : "neutral";
-  return [tone, "All clear as of " + formatTime(asOf) + ".", "No failure blocked a retry. Later errors on other instances need another scan."];
+  return [tone, "All clear as of " + formatTime(asOf) + ".", "None of the failures found by then still blocks a retry. Later errors on other instances need another scan."];
 }
 
 // showBlocked shows what is left to do. The fields unknown and errors of work each have a count n,

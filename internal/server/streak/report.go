@@ -12,7 +12,7 @@ import (
 const (
 	keysWait  = "apart from trials, new keys like the failed ones wait and stay free"
 	probeHint = "the probe has not noticed this outage; to lose fewer operations, " +
-		"set upstream.health_path to a path that checks the database and fails fast"
+		"make sure that upstream.health_path names a path that checks the database and fails fast"
 	// staleAfter is how long after its latest 500 a streak is still a health condition.
 	staleAfter = 15 * time.Second
 )
@@ -35,7 +35,7 @@ func (t *Tracker) reportEnd(s *streak) {
 	if s.isReported {
 		t.log.Warn("streak of 500s ended", zap.Int("failed", s.length), zap.Duration("lasted", time.Since(s.began)),
 			zap.String("hint", "retries of the failed operations are blocked until you resolve them; "+
-				"list them on the status page, or with idemproxy keys list --failed"))
+				"list them with `idemproxy keys list --failed -c FILE`"))
 	}
 }
 
