@@ -10,8 +10,12 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// plannedFailovers is how often each topology fails over, as in several rolling updates.
-const plannedFailovers = 10
+const (
+	// plannedFailovers is how often each topology fails over, as in several rolling updates.
+	plannedFailovers = 10
+	// hiddenFailovers is that number if INFO hides the replicas. It promotes each server twice.
+	hiddenFailovers = 4
+)
 
 // A replicaSet is a Redis master with its replicas.
 type replicaSet []*testenv.RedisServer
@@ -70,11 +74,11 @@ func wantReplays(t *testing.T, p *harness.Proxy, up *harness.Upstream) {
 
 // rideOutFailovers runs a proxy with default settings through planned failovers. Each call of
 // failOver must return when the replicas have caught up with the new master.
-func rideOutFailovers(t *testing.T, s harness.Store, failOver func(up *harness.Upstream)) {
+func rideOutFailovers(t *testing.T, s harness.Store, failovers int, failOver func(up *harness.Upstream)) {
 	t.Helper()
 	up, p := harness.StartWithUpstream(t, s, harness.Created, harness.PaymentsRoute)
 	failed := harness.PayDuring(t, p.Addr, up, func() {
-		for range plannedFailovers {
+		for range failovers {
 			failOver(up)
 			awaitPayments(t, up)
 			awaitReplicasBehind(t, p, 0)
@@ -91,12 +95,12 @@ func rideOutFailovers(t *testing.T, s harness.Store, failOver func(up *harness.U
 func TestPlannedSentinelFailovers(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		replicas int
-		login    string
+		replicas, failovers int
+		login               string
 	}{
-		"one replica":  {replicas: 1},
-		"two replicas": {replicas: 2},
-		"without INFO": {2, withoutInfo},
+		"one replica":  {1, plannedFailovers, ""},
+		"two replicas": {2, plannedFailovers, ""},
+		"without INFO": {2, hiddenFailovers, withoutInfo},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -108,7 +112,7 @@ func TestPlannedSentinelFailovers(t *testing.T) {
 			sentinel.Do("sentinel", "set", "m", "down-after-milliseconds", 60_000)
 			store := harness.Store{YAML: fmt.Sprintf(`type: redis, key_prefix: "shop:", redis: {addresses: [%q], master_name: m, %s}`, sentinel.Addr(), tt.login)}
 
-			rideOutFailovers(t, store, func(up *harness.Upstream) {
+			rideOutFailovers(t, store, tt.failovers, func(up *harness.Upstream) {
 				harness.Eventually(t, "Sentinel to begin a failover", func() bool {
 					return sentinel.Client().Do(t.Context(), "sentinel", "failover", "m").Err() == nil
 				})
@@ -132,16 +136,20 @@ func TestPlannedSentinelFailovers(t *testing.T) {
 
 // A managed service promotes the replica, and then points its endpoint at it. The open connections
 // still lead to the old master, which accepts writes until it is demoted.
+//
+// The test doesn't run beside others, because each Redis command passes through relays in this
+// process. If they add 100 ms to a round trip, the proxy rightly reports the replica as behind.
 func TestPlannedFailoversBehindEndpoint(t *testing.T) {
-	t.Parallel()
+	omitReplicas := replaceLines(`connected_slaves|slave\d|repl_backlog_active|master_replid2?`, "")
 	for name, tt := range map[string]struct {
-		login    string
-		editInfo func(string) string
+		failovers int
+		login     string
+		editInfo  func(string) string
 	}{
-		"with INFO":        {},
-		"without INFO":     {login: withoutInfo},
-		"omitted replicas": {editInfo: replaceLines(`connected_slaves|slave\d|repl_backlog_active|master_replid2?`, "")},
-		"placeholder":      {editInfo: listPlaceholder},
+		"with INFO":        {failovers: plannedFailovers},
+		"without INFO":     {failovers: hiddenFailovers, login: withoutInfo},
+		"omitted replicas": {failovers: hiddenFailovers, editInfo: omitReplicas},
+		"placeholder":      {failovers: hiddenFailovers, editInfo: listPlaceholder},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -154,7 +162,8 @@ func TestPlannedFailoversBehindEndpoint(t *testing.T) {
 				addr = startInfoEditor(t, addr, tt.editInfo)
 			}
 
-			rideOutFailovers(t, harness.RedisStoreAt(addr, harness.DefaultTimeout, tt.login), func(up *harness.Upstream) {
+			store := harness.RedisStoreAt(addr, harness.DefaultTimeout, tt.login)
+			rideOutFailovers(t, store, tt.failovers, func(up *harness.Upstream) {
 				set[0], set[1] = set[1], set[0]
 				set[0].Do("replicaof", "no", "one")
 				endpoint.Redirect(set[0].Addr())
@@ -169,12 +178,11 @@ func TestPlannedFailoversBehindEndpoint(t *testing.T) {
 // A takeover doesn't pause the old master's clients, as a plain CLUSTER FAILOVER does.
 func TestPlannedClusterFailovers(t *testing.T) {
 	t.Parallel()
-	for name, login := range map[string]string{"with INFO": "", "without INFO": withoutInfo} {
-		t.Run(name, func(t *testing.T) { testPlannedClusterFailovers(t, login) })
-	}
+	t.Run("with INFO", func(t *testing.T) { testPlannedClusterFailovers(t, plannedFailovers, "") })
+	t.Run("without INFO", func(t *testing.T) { testPlannedClusterFailovers(t, hiddenFailovers, withoutInfo) })
 }
 
-func testPlannedClusterFailovers(t *testing.T, login string) {
+func testPlannedClusterFailovers(t *testing.T, failovers int, login string) {
 	t.Parallel()
 	var set replicaSet
 	bus := strconv.Itoa(testenv.FreePort())
@@ -189,7 +197,8 @@ func testPlannedClusterFailovers(t *testing.T, login string) {
 	set.awaitSync(t, set[0])
 	addUserWithoutInfo(set...)
 
-	rideOutFailovers(t, harness.RedisStoreAt(set[0].Addr(), harness.DefaultTimeout, login), func(up *harness.Upstream) {
+	store := harness.RedisStoreAt(set[0].Addr(), harness.DefaultTimeout, login)
+	rideOutFailovers(t, store, failovers, func(up *harness.Upstream) {
 		// Cut the replication first, because the nodes of one machine agree within a millisecond.
 		set[0], set[1] = set[1], set[0]
 		set[0].Do("config", "set", "masterauth", "wrong")
