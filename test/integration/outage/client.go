@@ -35,6 +35,7 @@ type Client struct {
 	Hosts     []string     // Host headers, used in turn; empty for the host of URL
 	AdminAddr string       // the proxy's admin listener
 	Log       fmt.Stringer // the proxy's log
+	FixedKeys bool         // use the items as keys, instead of random ones
 
 	operations []*operation
 	running    sync.WaitGroup
@@ -51,6 +52,9 @@ type operation struct {
 func (c *Client) Start(t *testing.T, n int) {
 	for range n {
 		op := &operation{item: fmt.Sprintf("order-%04d", len(c.operations)), key: rand.Text()}
+		if c.FixedKeys {
+			op.key = op.item
+		}
 		if len(c.Hosts) > 0 {
 			op.host = c.Hosts[len(c.operations)%len(c.Hosts)]
 		}

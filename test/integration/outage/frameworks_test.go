@@ -21,6 +21,11 @@ type site struct {
 // notices that. If new keys didn't wait after a streak of 500s, all of the outage's 75, 150, and 45
 // operations would be lost.
 func TestDatabaseOutageWithDefaults(t *testing.T) {
+	// A busy machine leaves gaps between successes. On a site that looks quiet, more keys fail.
+	if !*idle {
+		t.Skip("needs -idle; package admission tests this outage in virtual time")
+	}
+
 	// Unlike t.Parallel, goroutines run all three together on two cores, and without other tests.
 	var frameworks sync.WaitGroup
 	for _, f := range []struct {
@@ -43,6 +48,9 @@ func TestDatabaseOutageWithDefaults(t *testing.T) {
 // seconds. The proxy has its default settings.
 func wantOutageToCostFew(t *testing.T, s site, interval time.Duration) {
 	_, c := startProxy(t, harness.Config{UpstreamURL: s.url, Routes: "  - {name: payments, path: " + s.path + "}"}, s.path+s.query)
+	// A key's hash decides whether it goes ahead during a streak, so random keys would vary the
+	// losses.
+	c.FixedKeys = true
 	c.Send(t, 1) // returns once the application has been loaded
 
 	// A ticker drops the ticks that a busy machine misses, so the test itself causes no burst.
