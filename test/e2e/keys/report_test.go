@@ -219,8 +219,8 @@ func (t *trial) require(harm string, stated bool) {
 	}
 }
 
-// statesChange reports whether a clause says "has a different X" for a value that differs between a and
-// b.
+// statesChange reports whether a clause says "has a different X" for a value that differs between a
+// and b.
 func statesChange(clauses []string, a, b attempt) bool {
 	for _, name := range a.differences(b) {
 		if states(clauses, "retry has a different", name) {
