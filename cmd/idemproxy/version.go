@@ -12,7 +12,7 @@ import (
 
 // sourceVersion is the version of this source tree, without the tag's "v". scripts/version.sh reads
 // it.
-const sourceVersion = "1.1.0"
+const sourceVersion = "1.2.0"
 
 // version is set at build time to the output of scripts/version.sh, with -ldflags "-X
 // main.version=1.2.3".

@@ -27,7 +27,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: shop
-          image: idemproxy:1.1.0 # the sample API of `idemproxy demo`, in place of your application
+          image: idemproxy:1.2.0 # the sample API of `idemproxy demo`, in place of your application
           args: [demo, --api=:8080]
           ports:
             - {name: http, containerPort: 8080}

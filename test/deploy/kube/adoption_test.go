@@ -33,7 +33,7 @@ func TestAdoption(t *testing.T) {
 	// those connections, so this application closes them itself.
 	dir := n.example(`{name: GRACEFUL, value: "yes"}`)
 	// Kustomize keeps the flow style of a list that it merges the sidecar into.
-	write(t, dir+"/shop.yaml", replace(t, read(t, dir+"/shop.yaml"), "      containers:", `      initContainers: [{name: setup, image: "idemproxy:1.1.0", args: [version],
+	write(t, dir+"/shop.yaml", replace(t, read(t, dir+"/shop.yaml"), "      containers:", `      initContainers: [{name: setup, image: "idemproxy:1.2.0", args: [version],
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}}]
       containers:`))
 	n.deployShop("apply", "--filename", dir+"/shop.yaml")
