@@ -81,6 +81,13 @@ func TestSlowStoreIsNoEndlessStall(t *testing.T) {
 	r.wantWait(latency + stallMargin)
 }
 
+// The store's first 60 slow claims look like a stall. At most a quarter of them may be released,
+// which costs their clients two further slow calls, and so their timeout.
+func TestOnsetOfSlownessReleasesFewClaims(t *testing.T) {
+	s := scenario{Interval: 25 * ms, Work: 100 * ms, Timeout: 5 * sec, Faults: []fault{storeSlow.at(3*sec, 12*sec).with(1500 * ms)}}
+	run(t, s).wantUnpaid(60 / 4)
+}
+
 // The store keeps getting slower, so claim after claim is late.
 func TestKeyIsReleasedAtMostOnce(t *testing.T) {
 	s := scenario{Interval: 20 * ms, Workers: 100}

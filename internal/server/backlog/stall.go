@@ -9,8 +9,13 @@ import "time"
 // Waiting with the claims would save two writes. But a crash would then leave unknown outcomes, and
 // a request could run long after its client has left.
 
-// stallTail is how long after a late claim the next one belongs to the same stall.
-const stallTail = 125 * time.Millisecond
+const (
+	// stallTail is how long a drain lasts after each late claim, because further ones may follow.
+	stallTail = 125 * time.Millisecond
+	// A store that has recovered grants most of a stall's claims within one part in recoveryParts
+	// of the stall's length.
+	recoveryParts = 4
+)
 
 // Confirm reports whether the request, which has just got its claim, still has its turn. If the
 // window has closed in the meantime, the request returns to the queue, and must release its claim.
@@ -57,8 +62,20 @@ func (s *Slot) SkipDrain() bool {
 // limited by the longest stall, not by the sum, or frequent stalls would stop the service.
 func (l *Limiter) noteStall(d time.Duration) {
 	now := time.Now()
-	if now.After(l.stallEnd) {
-		l.queue.window.size = l.sent + 1
+	q := l.queue
+	if isNew := now.Add(-d).After(l.resumed); isNew {
+		l.resumed = now
+		q.window.size = l.sent + 1
+	}
+
+	// A store that has only become slow grants its claims at their usual intervals. Releasing them
+	// would prevent no burst, but double the store's load.
+	pending := q.window.running - l.sent
+	if now.Sub(l.resumed) > max(stallTail, d/recoveryParts) && pending > len(q.waiting) {
+		l.stallEnd = now
+		l.drainEnd = now
+		l.drain()
+		return
 	}
 	l.stallEnd = now.Add(stallTail)
 
