@@ -81,3 +81,26 @@ func TestWaitsThatHaveShrunkDoNotGrowAgain(t *testing.T) {
 		}
 	})
 }
+
+func TestDelayedKeysLeaveWindowOfStallAlone(t *testing.T) {
+	learn(t, func(l *learning) {
+		const stall = 4 * sec
+		var delay Delay
+		delay.Block(time.Now().Add(-time.Minute))
+		l.queue(10)
+		time.Sleep(stall)
+		for _, s := range l.slots {
+			s.Confirm(stall)
+		}
+
+		delayed, _ := l.Join(&delay, Source{})
+		if l.turnsAfter(ms); !delayed.HasBegun() || !delayed.Confirm(0) {
+			t.Fatal("the delayed key has to wait again")
+		}
+		before := l.turnsAfter(0)
+		delayed.End(NotSent)
+		if after := l.turnsAfter(0); after != before {
+			t.Errorf("%d of the stall's keys have turns after it, want %d as before", after, before)
+		}
+	})
+}
