@@ -190,7 +190,7 @@ function matchNote({ found, wanted, missing }, shown, all) {
   const scanned = current && searched && !running && isComplete() && !isSearching() && !listError;
   if (shown > maxKeys) return "The first " + count(maxKeys) + " are shown.";
   if (found.length > 0 && wanted.length > 1) {
-    const rest = missing.length === 0 ? "" : (scanned ? " Not found: " : " Not found so far: ") + missing.join(", ");
+    const rest = missing.length === 0 ? "" : (scanned ? " No exact match: " : " No exact match so far: ") + missing.join(", ");
     return "Found " + count(wanted.length - missing.length) + " of " + count(wanted.length) + "." + rest;
   }
   if (shown > 0) return missing.length > 0 ? "No key has exactly this reference, request ID or hash. These keys contain the text." : "";

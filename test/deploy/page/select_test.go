@@ -99,7 +99,7 @@ func TestSearchForList(t *testing.T) {
 		}
 		b.waitText("#match-note", "Found 10 of 12.")
 	}
-	b.waitText("#match-note", "Not found: crash-99, pay-after-crash-0")
+	b.waitText("#match-note", "No exact match: crash-99, pay-after-crash-0")
 	b.checkAccessibility("list")
 
 	// A reference can contain the separators.
