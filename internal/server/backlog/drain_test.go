@@ -104,3 +104,26 @@ func TestDelayedKeysLeaveWindowOfStallAlone(t *testing.T) {
 		}
 	})
 }
+
+// The store grants one batch of claims, and the next one only after another delay.
+func TestStallThatEndsInTwoStepsIsPaced(t *testing.T) {
+	for _, pause := range []time.Duration{50 * ms, 200 * ms, 450 * ms, 600 * ms} {
+		learn(t, func(l *learning) {
+			const stall = 1500 * ms
+			l.queue(20)
+			time.Sleep(stall)
+			l.slots[0].Confirm(stall)
+			l.slots[0].Send()
+
+			time.Sleep(pause)
+			for _, s := range l.slots[1:] {
+				if s.Confirm(stall + pause) {
+					s.Send()
+				}
+			}
+			if l.sent > 2 {
+				t.Errorf("after a pause of %v, the service has %d requests, want at most 2", pause, l.sent)
+			}
+		})
+	}
+}

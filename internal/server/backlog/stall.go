@@ -63,15 +63,24 @@ func (s *Slot) SkipDrain() bool {
 func (l *Limiter) noteStall(d time.Duration) {
 	now := time.Now()
 	q := l.queue
-	if isNew := now.Add(-d).After(l.resumed); isNew {
+	recovery := max(stallTail, d/recoveryParts)
+
+	// A store may grant a few claims, and then stall again with the rest. Even a short pause can
+	// end the drain.
+	pause := now.Sub(l.lastLate)
+	l.lastLate = now
+	isNew := now.Add(-d).After(l.resumed) || pause > recovery
+	if isNew {
 		l.resumed = now
+	}
+	if isNew || pause > stallTail {
 		q.window.size = l.sent + 1
 	}
 
 	// A store that has only become slow grants its claims at their usual intervals. Releasing them
 	// would prevent no burst, but double the store's load.
 	pending := q.window.running - l.sent
-	if now.Sub(l.resumed) > max(stallTail, d/recoveryParts) && pending > len(q.waiting) {
+	if now.Sub(l.resumed) > recovery && pending > len(q.waiting) {
 		l.stallEnd = now
 		l.drainEnd = now
 		l.drain()
