@@ -92,8 +92,7 @@ func (s Send) EndWith500() {
 	w := s.waits
 	w.setRunning(false)
 	if w.streak.applies {
-		source := w.source()
-		w.controller.Streaks.Failed(&source, w.controller.Outages.IsDown(w.host()))
+		w.controller.Streaks.Failed(w.source(), w.controller.Outages.IsDown(w.host()))
 	}
 
 	// The keys of a flood must not shrink the backlog's window for those that have waited with

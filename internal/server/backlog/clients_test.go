@@ -36,7 +36,7 @@ func (s *site) load(rate int, d time.Duration, client func()) {
 // call runs handler for a client that waits for at most timeout. It returns the handler's result,
 // even if that is too late for the client.
 func (s *site) call(timeout time.Duration, handler func() Result) Result {
-	slot, deadline := s.Join(new(Delay), Source{})
+	slot, deadline := s.Join(new(Delay), anySource)
 	r := NotSent
 	select {
 	case <-slot.Begun():
@@ -224,7 +224,7 @@ func TestOrderIsReversedOnlyWhileOldestClientsLeave(t *testing.T) {
 	} {
 		learn(t, func(l *learning) {
 			l.setRunning(1)
-			l.scope = NewScope(&l.slots[0].source)
+			l.scope = NewScope(l.slots[0].source())
 			l.setLimit(1)
 			defer l.setLimit(0)
 			l.queue(4)

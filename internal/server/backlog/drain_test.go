@@ -93,7 +93,7 @@ func TestDelayedKeysLeaveWindowOfStallAlone(t *testing.T) {
 			s.Confirm(stall)
 		}
 
-		delayed, _ := l.Join(&delay, Source{})
+		delayed, _ := l.Join(&delay, anySource)
 		if l.turnsAfter(ms); !delayed.HasBegun() || !delayed.Confirm(0) {
 			t.Fatal("the delayed key has to wait again")
 		}

@@ -29,8 +29,10 @@ func learn(t *testing.T, test func(*learning)) {
 	})
 }
 
+func anySource() Source { return Source{} }
+
 func (l *learning) join(source Source) *Slot {
-	s, _ := l.Join(new(Delay), source)
+	s, _ := l.Join(new(Delay), func() Source { return source })
 	return s
 }
 

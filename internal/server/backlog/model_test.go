@@ -91,7 +91,7 @@ func (tr trial) run(t *testing.T) outcome {
 
 func (m *model) pay(l *Limiter) {
 	arrived := time.Now()
-	slot, deadline := l.Join(new(Delay), Source{})
+	slot, deadline := l.Join(new(Delay), anySource)
 	if !slot.HasBegun() {
 		select {
 		case <-slot.Begun():

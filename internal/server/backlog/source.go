@@ -33,13 +33,13 @@ type Scope struct {
 }
 
 // NewScope returns the Scope of a single request.
-func NewScope(first *Source) *Scope {
+func NewScope(first Source) *Scope {
 	seed := maphash.MakeSeed()
 	return &Scope{seed: seed, first: first.traits(seed)}
 }
 
 // Has reports whether source is in the scope.
-func (s *Scope) Has(source *Source) bool {
+func (s *Scope) Has(source Source) bool {
 	for i, trait := range source.traits(s.seed) {
 		if !s.varies[i] && trait != s.first[i] {
 			return false
@@ -49,7 +49,7 @@ func (s *Scope) Has(source *Source) bool {
 }
 
 // Add widens the scope so that it has source.
-func (s *Scope) Add(source *Source) {
+func (s *Scope) Add(source Source) {
 	for i, trait := range source.traits(s.seed) {
 		s.varies[i] = s.varies[i] || trait != s.first[i]
 	}

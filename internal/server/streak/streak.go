@@ -116,7 +116,7 @@ func (t *Tracker) end() {
 
 // Failed reports a 500 that blocks its operation. probeFails says whether the outage detector has
 // noticed an outage too.
-func (t *Tracker) Failed(source *backlog.Source, probeFails bool) {
+func (t *Tracker) Failed(source backlog.Source, probeFails bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now, s := time.Now(), t.current.Load()
@@ -159,7 +159,7 @@ func (t *Tracker) isLong(s *streak) bool {
 func (t *Tracker) holds(s *streak, now time.Time) bool { return t.isLong(s) && now.Before(s.holdEnd) }
 
 // endpoint returns a digest of the route and the path, without the segments that may be IDs.
-func endpoint(s *backlog.Source) uint32 {
+func endpoint(s backlog.Source) uint32 {
 	digest := crc32.ChecksumIEEE([]byte(s.Route))
 	for segment := range strings.SplitAfterSeq(s.Path, "/") {
 		if !strings.ContainsAny(segment, "0123456789") {
@@ -180,7 +180,7 @@ func (t *Tracker) Holds(source func() backlog.Source) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s := t.current.Load()
-	return s != nil && t.holds(s, time.Now()) && s.scope.Has(&key) && s.endpoints[endpoint(&key)]
+	return s != nil && t.holds(s, time.Now()) && s.scope.Has(key) && s.endpoints[endpoint(key)]
 }
 
 // Await waits until the streak has ended, ctx is done, or the caller may go ahead as a trial. It
