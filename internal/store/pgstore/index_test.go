@@ -200,8 +200,8 @@ func TestIndexNeedsOwner(t *testing.T) {
 	failurePages(t, s)
 }
 
-// TestIndexBuildYields checks that a build gives up the only connection of a pooler.
-func TestIndexBuildYields(t *testing.T) {
+// A build must give up the only connection of a pooler.
+func TestIndexBuildYieldsToPgBouncerClients(t *testing.T) {
 	t.Parallel()
 	server := startUnindexed(t)
 	c := pgstore.DefaultConfig()
