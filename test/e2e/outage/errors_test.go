@@ -97,7 +97,7 @@ func TestSporadicServerErrorsDoNotHideRestart(t *testing.T) {
 	s.wantNewKeyToWait(t, s.newPayment(), s.restart)
 }
 
-func TestFloodOfServerErrorsDelaysNoHealthyOperation(t *testing.T) {
+func TestSteadyFloodOfServerErrorsDelaysNoHealthyOperation(t *testing.T) {
 	for name, c := range map[string]struct {
 		settings string
 		probes   int // the flood lasts until this many have been sent
@@ -108,6 +108,16 @@ func TestFloodOfServerErrorsDelaysNoHealthyOperation(t *testing.T) {
 			// This takes long enough for new keys to arrive during each probe.
 			s.SetProbeHandler(func(http.ResponseWriter, *harness.UpstreamRequest) { time.Sleep(30 * time.Millisecond) })
 			healthy := 1 // sent by start
+
+			// A sudden flood is a streak, which may delay keys. Make 500s usual first, so that the 16
+			// in a row that two rounds can produce are not one.
+			for ; healthy < 5; healthy++ {
+				for range 2 {
+					s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
+				}
+				s.Send(t, s.newPayment()).WantFresh(t, 201)
+			}
+
 			for ; healthy < 30 || len(s.Probes()) < c.probes; healthy++ {
 				if healthy == 2000 {
 					t.Fatalf("got %d probes, want %d", len(s.Probes()), c.probes)
