@@ -65,7 +65,8 @@ func (b *bench) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	b.program = filepath.Join(b.dir, "idemproxy")
-	if err := testenv.Build(ctx, b.program); err != nil {
+	const asReleased = "-gcflags=github.com/redis/go-redis/v9=-l" // see BUILD in the Makefile
+	if err := testenv.Build(ctx, b.program, asReleased); err != nil {
 		return err
 	}
 

@@ -23,7 +23,7 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// maxImageSize is the documented limit on the uncompressed image size, in bytes.
+// maxImageSize is the limit on the uncompressed image size, in bytes.
 const maxImageSize = 40_000_000
 
 // confined has the docker run flags that remove all privileges.
