@@ -107,7 +107,7 @@ func TestDelayedKeysLeaveWindowOfStallAlone(t *testing.T) {
 
 // The store grants one batch of claims, and the next one only after another delay.
 func TestStallThatEndsInTwoStepsIsPaced(t *testing.T) {
-	for _, pause := range []time.Duration{50 * ms, 200 * ms, 450 * ms, 600 * ms} {
+	for _, pause := range []time.Duration{50 * ms, 200 * ms, 350 * ms} {
 		learn(t, func(l *learning) {
 			const stall = 1500 * ms
 			l.queue(20)
@@ -126,4 +126,28 @@ func TestStallThatEndsInTwoStepsIsPaced(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The store has become slow, and grants one batch of claims in each round trip. Keys that were
+// released or held back would be granted together with the newer ones when it catches up.
+func TestSlowBatchesAreNotHeldBack(t *testing.T) {
+	learn(t, func(l *learning) {
+		const latency = 700 * ms
+		l.queue(14)
+		time.Sleep(latency)
+		l.slots[0].Confirm(latency)
+		for range 14 {
+			l.queue(1)
+			time.Sleep(latency / 14)
+		}
+
+		if n := l.turnsAfter(0); n != len(l.slots) {
+			t.Errorf("%d of %d requests have turns before the second batch, want all", n, len(l.slots))
+		}
+		for i, s := range l.slots[1:14] {
+			if !s.Confirm(2 * latency) {
+				t.Fatalf("claim %d of the second batch is released", i)
+			}
+		}
+	})
 }

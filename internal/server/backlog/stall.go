@@ -62,28 +62,16 @@ func (s *Slot) SkipDrain() bool {
 // limited by the longest stall, not by the sum, or frequent stalls would stop the service.
 func (l *Limiter) noteStall(d time.Duration) {
 	now := time.Now()
-	q := l.queue
 	recovery := max(stallTail, d/recoveryParts)
-
-	// A store may grant a few claims, and then stall again with the rest. Even a short pause can
-	// end the drain.
-	pause := now.Sub(l.lastLate)
-	l.lastLate = now
-	isNew := now.Add(-d).After(l.resumed) || pause > recovery
-	if isNew {
+	switch {
+	case now.Add(-d).After(l.resumed): // a new stall
 		l.resumed = now
-	}
-	if isNew || pause > stallTail {
-		q.window.size = l.sent + 1
-	}
-
-	// A store that has only become slow grants its claims at their usual intervals. Releasing them
-	// would prevent no burst, but double the store's load.
-	pending := q.window.running - l.sent
-	if now.Sub(l.resumed) > recovery && pending > len(q.waiting) {
-		l.stallEnd = now
-		l.drainEnd = now
-		l.drain()
+		l.queue.window.size = l.sent + 1
+		time.AfterFunc(recovery, func() { l.endDrainIfSlow(now) })
+	case l.isDraining():
+	case now.Sub(l.resumed) < recovery: // the drain has ended between two batches of claims
+		l.queue.window.size = l.sent + 1
+	default:
 		return
 	}
 	l.stallEnd = now.Add(stallTail)
@@ -93,4 +81,18 @@ func (l *Limiter) noteStall(d time.Duration) {
 		l.drainEnd = end
 	}
 	l.schedule(0, l.drain)
+}
+
+// endDrainIfSlow ends the drain that began at resumed, if most claims have still not been granted.
+// The store has then only become slow. Holding keys back would prevent no burst, but cause one when
+// the store catches up, and releasing its claims would double its load.
+func (l *Limiter) endDrainIfSlow(resumed time.Time) {
+	q := l.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	pending := q.window.running - l.sent
+	if l.resumed.Equal(resumed) && l.limit.Size == 0 && pending > len(q.waiting) {
+		l.setLimit(0)
+		q.advance()
+	}
 }
