@@ -62,14 +62,15 @@ func (s *Slot) SkipDrain() bool {
 // limited by the longest stall, not by the sum, or frequent stalls would stop the service.
 func (l *Limiter) noteStall(d time.Duration) {
 	now := time.Now()
-	recovery := max(stallTail, d/recoveryParts)
 	switch {
 	case now.Add(-d).After(l.resumed): // a new stall
+		recovery := max(stallTail, d/recoveryParts)
 		l.resumed = now
+		l.recoveryEnd = now.Add(recovery)
 		l.queue.window.size = l.sent + 1
 		time.AfterFunc(recovery, func() { l.endDrainIfSlow(now) })
 	case l.isDraining():
-	case now.Sub(l.resumed) < recovery: // the drain has ended between two batches of claims
+	case now.Before(l.recoveryEnd): // the drain has ended between two batches of claims
 		l.queue.window.size = l.sent + 1
 	default:
 		return
@@ -92,6 +93,7 @@ func (l *Limiter) endDrainIfSlow(resumed time.Time) {
 	defer q.mu.Unlock()
 	pending := q.window.running - l.sent
 	if l.resumed.Equal(resumed) && l.limit.Size == 0 && pending > len(q.waiting) {
+		l.timer = nil // cancels the drain's next step
 		l.setLimit(0)
 		q.advance()
 	}
