@@ -151,3 +151,20 @@ func TestSlowBatchesAreNotHeldBack(t *testing.T) {
 		}
 	})
 }
+
+// The second batch of a slow store is later than the first, which must not count as more recovery time.
+func TestSlowStoreDoesNotReopenDrain(t *testing.T) {
+	learn(t, func(l *learning) {
+		const latency = 700 * ms
+		l.queue(14)
+		time.Sleep(latency)
+		l.slots[0].Confirm(latency)
+		time.Sleep(200 * ms)
+
+		for i, s := range l.slots[1:] {
+			if !s.Confirm(2 * latency) {
+				t.Fatalf("claim %d of the second batch is released", i)
+			}
+		}
+	})
+}
