@@ -11,7 +11,7 @@ import (
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore/policy"
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore/runtime"
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore/streaming"
-	"github.com/stripe/stripe-go/v82"
+	"github.com/stripe/stripe-go/v87"
 )
 
 // A library is a real client library with its default retry policy.
@@ -24,7 +24,7 @@ type library struct {
 
 var (
 	// stripeGo retries every error response that it can't parse, which includes the proxy's 409.
-	stripeGo = &library{"stripe-go", "github.com/stripe/stripe-go/v82", 8 * time.Second, postWithStripe}
+	stripeGo = &library{"stripe-go", "github.com/stripe/stripe-go/v87", 8 * time.Second, postWithStripe}
 	// azcore is the core of Azure's SDK. It retries only the statuses 408, 429, 500, 502, 503,
 	// and 504.
 	azcore = &library{"azcore", "github.com/Azure/azure-sdk-for-go/sdk/azcore", 16 * time.Second, postWithAzcore}

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stripe/stripe-go/v82"
+	"github.com/stripe/stripe-go/v87"
 
 	"idemproxy/test/e2e/harness"
 	"idemproxy/test/support/testenv"
