@@ -1,4 +1,4 @@
-# Development tasks. Needs GNU make, Go 1.21 or newer, and git. The tests also need bash.
+# Development tasks. Needs GNU make, Go 1.27 or newer, and git. The tests also need bash.
 
 # The go command downloads the toolchain that go.mod names. The environment's GOTOOLCHAIN is ignored, because many
 # machines set it to `local`. To use your own Go (that version or newer), run `make GOTOOLCHAIN=local ...`.

@@ -2,6 +2,7 @@
 # Runs every static check, and fails at the end if any of them has failed: make lint
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
+source scripts/node.sh
 
 failed=
 check() { # check NAME COMMAND...
@@ -34,15 +35,13 @@ optional() {
 	fi
 }
 
-# npm ignores whatever was published after the date, which also pins the packages' own dependencies.
 javascript() {
 	local modules=$root/.cache/eslint/node_modules
-	optional npm install --loglevel error --before 2027-01-01 --no-audit --no-fund --no-save --ignore-scripts --prefer-offline \
-		--cache .cache/npm --prefix .cache/eslint eslint@10.17.0 @eslint/js@10.0.1 globals@17.15.1 || return
+	! use_node || npm_fetch .cache/eslint eslint@10.17.0 @eslint/js@10.0.1 globals@17.16.0 || return
 	NODE_PATH=$modules optional "$modules/.bin/eslint" --config tools/eslint.config.cjs --max-warnings 0 internal/control/page
 }
 
-tools=$(scripts/conda-env.sh actionlint=1.7.12 shellcheck=0.11.0 nodejs=26.10.0) && PATH=$tools:$PATH
+tools=$(scripts/conda-env.sh actionlint=1.7.12 shellcheck=0.11.0) && PATH=$tools:$PATH
 
 check 'go mod tidy' tidy
 check gofumpt formatted

@@ -58,8 +58,6 @@ requirements() {
 			mariadb mariadb-client-core
 			mariadbd mariadb-server-core
 			nghttpx nghttp2-proxy
-			node nodejs
-			npm npm
 			openssl openssl
 			pgbouncer pgbouncer
 			php php-cli
@@ -78,7 +76,7 @@ requirements() {
 		;;
 	page)
 		requirements deploy
-		printf '%s\n' '/usr/lib/python3/dist-packages/flask python3-flask' 'chromium chromium' 'npm npm'
+		printf '%s\n' '/usr/lib/python3/dist-packages/flask python3-flask' 'chromium chromium'
 		;;
 	docker)
 		requirements bench
@@ -121,17 +119,14 @@ requirements() {
 			/usr/lib/python3/dist-packages/gunicorn python3-gunicorn
 			/usr/lib/python3/dist-packages/multipart python3-multipart
 			/usr/lib/python3/dist-packages/uvicorn python3-uvicorn
-			/usr/share/nodejs/express node-express
 			curl curl
 			ip iproute2
 			nginx nginx-light
-			node nodejs
 		END
 		;;
 	legacy)
 		requirements integration
 		cat <<-END
-			/usr/share/nodejs/express node-express
 			/usr/share/tomcat10/bin/catalina.sh tomcat10
 			gunicorn gunicorn
 			php-fpm8.2 php-fpm
@@ -148,8 +143,6 @@ requirements() {
 			/usr/share/php/Illuminate/Foundation php-laravel-framework
 			/usr/share/wordpress/index.php wordpress
 			chromium chromium
-			node nodejs
-			npm npm
 		END
 		;;
 	examples)
@@ -161,8 +154,6 @@ requirements() {
 			/usr/sbin/mariadbd mariadb-server-core
 			/usr/share/doc/php-mysql php-mysql
 			mariadb mariadb-client-core
-			node nodejs
-			npm npm
 		END
 		;;
 	xml)
@@ -176,8 +167,6 @@ requirements() {
 			/usr/share/doc/php-xml php-xml
 			/usr/share/wordpress/index.php wordpress
 			mariadb mariadb-client-core
-			node nodejs
-			npm npm
 		END
 		;;
 	clients)

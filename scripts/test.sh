@@ -13,6 +13,8 @@ export GOTOOLCHAIN
 export TEST_PROGRAM=$PWD/.cache/test/idemproxy # built once for all packages
 export TEST_SUITES=true # a plain go test skips the suites; see test/support/testenv/suite.go
 
+source scripts/node.sh
+
 suite=${1:-} arguments=("${@:2}")
 case $suite in race | cover) arguments+=("-$suite") ;; esac
 
@@ -79,12 +81,8 @@ go_test() {
 		go -C $module test -json $flags -count=1 -vet=off -shuffle=on -timeout 30m "${@:2}" ${arguments+"${arguments[@]}"}
 }
 
-# npm_install GROUP DIRECTORY NAME@VERSION... ignores whatever was published after a fixed date, which also pins the
-# packages' own dependencies. Move the date to use a newer version. Each package must run on Debian 12's Node 18.
-npm_install() {
-	scripts/services.sh "$1" npm install --loglevel error --before 2027-01-01 --no-audit --no-fund --no-save --ignore-scripts \
-		--cache .cache/npm --prefix "$2" "${@:3}" || [ "${CI:-}" != true ]
-}
+# npm_install DIRECTORY NAME@VERSION... fails only if CI=true. Otherwise, the tests that need the packages are skipped.
+npm_install() { npm_fetch "$@" || [ "${CI:-}" != true ]; }
 
 # End-to-end tests mostly wait for leases and timeouts, so several packages run concurrently even on two cores. The
 # race detector needs more CPU time. The integration suite runs the PgBouncer tests.
@@ -110,17 +108,23 @@ measure_coverage() {
 
 run_integration() {
 	build
-	npm_install integration .cache/application json-server@1.0.0-beta.3 lowdb@7.0.1 \
-		@trpc/server@10.45.2 @trpc/client@10.45.2 @apollo/server@4.12.2 graphql@16.11.0 cloudevents@8.0.3 axios@1.12.2 axios-retry@4.5.0 \
-		jayson@4.2.0 pg@8.16.3
+	npm_install .cache/application json-server@1.0.0-beta.15 lowdb@7.0.1 \
+		@trpc/server@11.37.2 @trpc/client@11.37.2 @apollo/server@6.0.0 graphql@17.2.0 cloudevents@10.0.0 axios@1.23.0 axios-retry@4.5.0 \
+		jayson@5.0.0 pg@8.23.1
 	if traefik=$(scripts/conda-env.sh traefik=3.7.1); then PATH=$PATH:$traefik; fi # Debian has no package
 	go_test integration -p 1 "$@"
 	[ "$1" != ./test/integration ] || go_test integration -run PgBouncer ./internal/store/pgstore
 }
 
+install_express() {
+	npm_install .cache/express express@5.3.0
+	export NODE_PATH=$PWD/.cache/express/node_modules
+}
+
 run_differential() {
 	prefer_race
 	build
+	install_express
 	go_test differential "$@"
 }
 
@@ -128,14 +132,16 @@ run_differential() {
 run_legacy() {
 	! has -all || prefer_race
 	build
-	if has -all; then go_test legacy "$@"; else go_test integration "$@"; fi
+	has -all || { go_test integration "$@"; return; }
+	install_express
+	go_test legacy "$@"
 }
 
 run_clients() {
 	! has -all || prefer_race
 	build
 	has -all || { go_test stores "$@"; return; }
-	npm_install clients .cache/clients axios@1.23.0 axios-retry@4.5.0 got@13.0.0 stripe@22.6.2
+	npm_install .cache/clients axios@1.23.0 axios-retry@4.5.0 got@16.4.0 stripe@23.4.0
 	go_test clients "$@"
 }
 
@@ -143,13 +149,13 @@ run_examples() {
 	build
 	mkdir -p .cache/examples
 	cp examples/exactly-once/express/package.json .cache/examples
-	npm_install examples .cache/examples
+	npm_install .cache/examples
 	go_test examples -parallel 4 "$@"
 }
 
 run_xml() {
 	build
-	npm_install xml .cache/xml soap@1.1.12 pg@8.16.3
+	npm_install .cache/xml soap@1.15.0 pg@8.23.1
 	go_test xml -parallel 3 "$@"
 }
 
@@ -158,7 +164,7 @@ run_deploy() {
 	local group=deploy
 	if [[ $* == */page* ]]; then
 		group=page
-		npm_install page .cache/pages axe-core@4.14.1 @microsoft/fetch-event-source@2.0.1
+		npm_install .cache/pages axe-core@4.14.2 @microsoft/fetch-event-source@2.0.1
 	fi
 	module=test/deploy PATH=$(scripts/release-tools.sh printenv PATH)
 	go_test $group "${@/test\/deploy\//}"
@@ -166,7 +172,7 @@ run_deploy() {
 
 run_forms() {
 	build
-	npm_install forms .cache/forms next@15.5.31 react@19.1.1 react-dom@19.1.1 @inertiajs/core@2.0.17 esbuild@0.25.9
+	npm_install .cache/forms next@16.5.3 react@19.3.1 react-dom@19.3.1 @inertiajs/core@3.11.0 esbuild@0.28.2
 	module=test/deploy
 	go_test forms -parallel 2 ./forms
 }

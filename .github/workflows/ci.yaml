@@ -45,7 +45,7 @@ jobs:
     # .ci/run installs Debian 12 packages, and starts its own Docker engine and Kubernetes node.
     # They need the host's cgroups, and a /tmp that is not an overlay file system.
     container:
-      image: golang:1-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --cgroupns=host --init
       volumes: [/tmp]
     steps:

@@ -19,7 +19,6 @@ import (
 const (
 	python        = "/usr/bin/python3"
 	pythonModules = "/usr/lib/python3/dist-packages"
-	nodeModules   = "/usr/share/nodejs"
 )
 
 // A server runs one implementation of the test API from testdata. It inherits its listener as file
@@ -86,8 +85,7 @@ func serverCommand(args []string) *exec.Cmd {
 	const unpacked = "../../../../.cache/services/root"
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = "testdata"
-	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH="+unpacked+pythonModules,
-		"NODE_ENV=production", "NODE_PATH="+nodeModules+":"+unpacked+nodeModules)
+	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH="+unpacked+pythonModules, "NODE_ENV=production")
 	return cmd
 }
 

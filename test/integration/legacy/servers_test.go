@@ -164,7 +164,7 @@ var servers = []server{
 	{
 		name: "Express", requires: "node", path: "/pay",
 		files:     map[string]string{"app.js": express},
-		processes: []process{{command: "env NODE_PATH=/usr/share/nodejs node {dir}/app.js", stop: syscall.SIGTERM}},
+		processes: []process{{command: "node {dir}/app.js", stop: syscall.SIGTERM}},
 	},
 	{
 		name: "nginx with php-fpm", requires: "nginx", path: "/pay.php", graceful: true,

@@ -1,10 +1,8 @@
 const fs = require('fs');
-const http = require('http');
+const { default: got } = require('got');
 
 async function main([url, ...args]) {
-  const { default: got } = await import(require.resolve('got')); // import alone ignores NODE_PATH
   const client = got.extend({
-    agent: { http: new http.Agent({ keepAlive: true }) }, // the default since Node 19
     retry: { limit: 5, methods: ['POST'] },
     timeout: { request: 1000 * (process.env.TIMEOUT_SECONDS ?? 60) },
   });

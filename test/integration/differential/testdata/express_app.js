@@ -3,7 +3,7 @@ const crypto = require('crypto');
 const express = require('express');
 const fs = require('fs');
 
-const sha256 = (body) => crypto.createHash('sha256').update(body.length ? body : '').digest('hex');
+const sha256 = (body) => crypto.createHash('sha256').update(body ?? '').digest('hex');
 const list = (value) => [].concat(value ?? []);
 
 function execute(req) {

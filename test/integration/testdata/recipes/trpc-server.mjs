@@ -7,4 +7,4 @@ const router = t.router({
   order: t.procedure.mutation(async () => (await fetch(process.env.LEDGER, { method: "POST" })).json()),
   track: t.procedure.mutation(() => "tracked"),
 });
-createHTTPServer({ router }).server.listen(Number(process.env.PORT), "127.0.0.1");
+createHTTPServer({ router }).listen(Number(process.env.PORT), "127.0.0.1");
