@@ -1,7 +1,6 @@
 package stores
 
 import (
-	"bytes"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -30,15 +29,19 @@ var infoReply = regexp.MustCompile(`\$(\d+)\r\n# Server\r\n`)
 // replaceInfoReply returns a rewriter for startRewritingRelay. The function replace gets the text
 // of INFO, and returns a raw reply.
 func replaceInfoReply(replace func(info string) string) func(request, reply []byte) []byte {
-	return func(_, reply []byte) []byte {
-		match := infoReply.FindSubmatchIndex(reply)
-		if match == nil {
-			return reply
+	return func(_, replies []byte) (rewritten []byte) {
+		for { // a batch can contain INFO more than once
+			match := infoReply.FindSubmatchIndex(replies)
+			if match == nil {
+				return append(rewritten, replies...)
+			}
+			length, _ := strconv.Atoi(string(replies[match[2]:match[3]]))
+			start := match[3] + len("\r\n")
+			end := start + length
+			rewritten = append(rewritten, replies[:match[0]]...)
+			rewritten = append(rewritten, replace(string(replies[start:end]))...)
+			replies = replies[end:]
 		}
-		length, _ := strconv.Atoi(string(reply[match[2]:match[3]]))
-		start := match[3] + len("\r\n")
-		end := start + length
-		return bytes.Join([][]byte{reply[:match[0]], []byte(replace(string(reply[start:end]))), reply[end:]}, nil)
 	}
 }
 
