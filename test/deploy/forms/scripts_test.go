@@ -64,7 +64,7 @@ func TestNextActionState(t *testing.T) {
 	t.Setenv("NEXT_TELEMETRY_DISABLED", "1")
 	a := newApp(t, "next", testenv.RequireProgram(t, "node"))
 	env := environment{startBrowser(t), a}
-	a.build(t, "next", "build", "--no-lint", "--experimental-build-mode=compile")
+	a.build(t, "next", "build", "--webpack", "--experimental-build-mode=compile")
 	host, port, _ := strings.Cut(a.addr, ":")
 	serve(t, a.dir, a.addr, filepath.Join(a.dir, "node_modules/.bin/next"), "start", "--hostname", host, "--port", port)
 
