@@ -136,6 +136,10 @@ linters:
       - path: ^internal/store/redisstore/client\.go$
         linters: [gosec]
         text: G402
+      # The paths of the admin API consist of constants and validated key hashes.
+      - path: ^cmd/idemproxy/internal/cli/client\.go$
+        linters: [gosec]
+        text: G125
       # A store write that is shared by many requests must outlive each request's context.
       - path: ^internal/dedup/quota\.go$
         linters: [gosec]

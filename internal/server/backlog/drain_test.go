@@ -152,7 +152,7 @@ func TestSlowBatchesAreNotHeldBack(t *testing.T) {
 	})
 }
 
-// The second batch of a slow store is later than the first, which must not count as more recovery time.
+// A slow store's second batch is later than its first, which must not extend the time to recover.
 func TestSlowStoreDoesNotReopenDrain(t *testing.T) {
 	learn(t, func(l *learning) {
 		const latency = 700 * ms

@@ -109,8 +109,8 @@ func TestSteadyFloodOfServerErrorsDelaysNoHealthyOperation(t *testing.T) {
 			s.SetProbeHandler(func(http.ResponseWriter, *harness.UpstreamRequest) { time.Sleep(30 * time.Millisecond) })
 			healthy := 1 // sent by start
 
-			// A sudden flood is a streak, which may delay keys. Make 500s usual first, so that the 16
-			// in a row that two rounds can produce are not one.
+			// A sudden flood is a streak, which may delay keys. Make 500s usual first, so that
+			// the 16 in a row that two rounds can produce are not one.
 			for ; healthy < 5; healthy++ {
 				for range 2 {
 					s.Send(t, s.newPayment(serverError)).WantFresh(t, 500)
