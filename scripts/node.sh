@@ -1,9 +1,9 @@
 # shellcheck shell=bash
 # Functions for the scripts that need Node.js. Source this file in the repository's root.
 
-# use_node puts conda-forge's Node.js first on PATH, unless version 26 or newer is already there.
+# use_node puts conda-forge's Node.js first on PATH, unless npm and version 26 or newer are already there.
 use_node() {
-	node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' 2>/dev/null && return
+	command -v npm >/dev/null && node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' && return
 	local dir
 	dir=$(scripts/conda-env.sh nodejs=26.10.0)
 	[ -d "$dir" ] || { echo 'Node.js 26 is not installed; install it, or install micromamba to have it fetched' >&2; return 1; }

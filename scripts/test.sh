@@ -81,7 +81,7 @@ go_test() {
 		go -C $module test -json $flags -count=1 -vet=off -shuffle=on -timeout 30m "${@:2}" ${arguments+"${arguments[@]}"}
 }
 
-# npm_install DIRECTORY NAME@VERSION... fails only if CI=true. Otherwise, the tests that need the packages are skipped.
+# npm_install DIRECTORY NAME@VERSION... fails only if CI=true. Otherwise, the other tests of the suite still run.
 npm_install() { npm_fetch "$@" || [ "${CI:-}" != true ]; }
 
 # End-to-end tests mostly wait for leases and timeouts, so several packages run concurrently even on two cores. The

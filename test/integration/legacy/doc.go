@@ -1,5 +1,5 @@
 // Package legacy tests idemproxy in front of widely used application servers and counts the
-// requests that each server executes. The servers come from Debian's packages and use their default
+// requests that each server executes. The servers come from Debian and npm and use their default
 // settings.
 //
 //	make test SUITE=legacy              # Apache and uWSGI only
