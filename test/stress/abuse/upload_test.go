@@ -69,7 +69,7 @@ func TestUploadFloods(t *testing.T) {
 		{"photo", "an upload of 6 MB", "", text[:6e6], false},
 		{"small", "an upload of 1.1 MB", "", text[:1.1e6], false},
 		{"chunked", "an upload of 10 MiB without a `Content-Length`", "", text, true},
-		{"JSON", "10 MiB of JSON that is compared by value", "fingerprint: {body: json}", array, false},
+		{"JSON", "10 MiB of JSON that is compared by value", "fingerprint: {body: json}, max_request_body: 10MiB", array, false},
 		{"observed", "an observed upload of 10 MiB", "mode: observe", text, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
