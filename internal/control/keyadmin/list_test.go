@@ -29,7 +29,7 @@ func TestListReadsSuccessesOnlyIfTheyCanMatch(t *testing.T) {
 	withStore(t, func(t *testing.T, store driver.Store) {
 		ledger := dedup.NewLedger(store, "a")
 		r := newRule("payments")
-		for i, record := range []dedup.Record{{Status: 201}, {Status: 303}, {Status: 400}, {Status: 500}, {Status: 200, HidesError: true}} {
+		for i, record := range []dedup.Record{{Status: 201}, {Status: 303}, {Status: 400}, {Status: 500}, {Status: 600}, {Status: 200, HidesError: true}} {
 			record.Time = time.Now()
 			must(t, ledger.Claim(t.Context(), r, newOperation(r, fmt.Sprint(i))).Claim.Complete(t.Context(), &record))
 		}
@@ -39,15 +39,16 @@ func TestListReadsSuccessesOnlyIfTheyCanMatch(t *testing.T) {
 			filter        keyadmin.Filter
 			matches, read int
 		}{
-			{keyadmin.Filter{}, 6, 6},
-			{keyadmin.Filter{Status: "2xx"}, 2, 6},
-			{keyadmin.Filter{Status: "303"}, 1, 6},
-			{keyadmin.Filter{Failed: true}, 4, 4},
-			{keyadmin.Filter{Failed: true, State: dedup.KeyCompleted}, 3, 4},
+			{keyadmin.Filter{}, 7, 7},
+			{keyadmin.Filter{Status: "2xx"}, 2, 7},
+			{keyadmin.Filter{Status: "303"}, 1, 7},
+			{keyadmin.Filter{Failed: true}, 5, 5},
+			{keyadmin.Filter{Failed: true, State: dedup.KeyCompleted}, 4, 5},
 			{keyadmin.Filter{Failed: true, State: dedup.KeyUnknown}, 1, 1},
-			{keyadmin.Filter{Status: "400"}, 1, 4},
-			{keyadmin.Filter{Status: "5xx"}, 2, 2},
-			{keyadmin.Filter{Reference: "other"}, 0, 4},
+			{keyadmin.Filter{Status: "400"}, 1, 5},
+			{keyadmin.Filter{Status: "5xx"}, 3, 3},
+			{keyadmin.Filter{Status: "500"}, 2, 3},
+			{keyadmin.Filter{Reference: "other"}, 0, 5},
 		} {
 			counter := &countingStore{Store: store}
 			page, err := keyadmin.Admin{Store: counter}.List(t.Context(), tc.filter, "", 1000)
