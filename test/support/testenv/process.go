@@ -32,6 +32,9 @@ func StartProcess(t testing.TB, cmd *exec.Cmd, ready func() error) *Process {
 	p, err := Spawn(cmd)
 	must(t, err)
 	t.Cleanup(func() {
+		if t.Failed() && !p.Running() {
+			t.Logf("%v had already exited: %v", cmd, cmd.ProcessState)
+		}
 		p.Kill()
 		if _, report, found := strings.Cut(p.Log.String(), "DATA RACE"); found {
 			t.Errorf("%v reported a data race:%.4000s", cmd, report)
