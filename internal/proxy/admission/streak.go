@@ -19,14 +19,14 @@ type streakState struct {
 	wasHeld   bool // the key has waited for a streak, so it may be of the kind that caused it
 	passes    bool // the request goes ahead although the streak continues
 
-	sparedAt time.Time // after a blip, when the key stops waiting for its turn; otherwise zero
+	turnDeadline time.Time // zero unless the key's wait has ended with a blip
 }
 
-// noteBlip sets sparedAt if the key's wait has ended with a blip. Keys that are left over from an
-// earlier outage keep their full wait for a turn, or they would all go ahead at the same moment.
+// noteBlip sets turnDeadline if the key's wait has ended with a blip. Keys that are left over from
+// an earlier outage keep their full wait for a turn, or they would all go ahead together.
 func (s *streakState) noteBlip(result streak.Result, terms streak.Terms) {
 	if result == streak.Blip && !terms.IsLeftOver {
-		s.sparedAt = terms.SparedAt
+		s.turnDeadline = terms.TurnDeadline
 	}
 }
 
@@ -81,10 +81,10 @@ func (w *Waits) awaitStreak(limit time.Duration) *rejection.Rejection {
 	return nil
 }
 
-// shortenTurnWait lets a key that a blip has held go ahead when a spared key would. The backlog's
-// window starts at one, so a slow service would otherwise delay the key for many seconds.
+// shortenTurnWait limits the wait of a key that a blip has held. The backlog's window starts at
+// one, so a slow service would otherwise delay the key for many seconds.
 func (w *Waits) shortenTurnWait() {
-	at := w.streak.sparedAt
+	at := w.streak.turnDeadline
 	// Keys that are already past that time keep their deadlines, or they would go ahead together.
 	if !w.hasFixedCapacity() && at.After(time.Now()) && at.Before(w.turnDeadline) {
 		w.turnDeadline = at

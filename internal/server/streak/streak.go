@@ -11,7 +11,7 @@
 //  3. Every trialInterval, one waiting key and the arriving ones go ahead, until the next 500.
 //  4. A key is rejected at outage_timeout only if the usual traffic has had many chances to
 //     succeed. Earlier keys, and a few of the later ones, are spared: they go ahead after a wait.
-//     After a blip, that wait also limits every key's wait for its turn in the backlog.
+//     After a blip, a held key normally waits only a little longer, including for its turn.
 //
 // A plain circuit breaker lets one client's errors shut out the others. Rarer trials prolong an
 // outage, because each of the service's stale connections fails one. A streak that never rejects
