@@ -13,6 +13,6 @@ use_node() {
 # npm_fetch DIRECTORY NAME@VERSION... ignores whatever was published after a fixed date, which also pins the
 # packages' own dependencies. Move the date to use a newer version.
 npm_fetch() {
-	use_node && npm install --loglevel error --before 2027-01-07 --no-audit --no-fund --no-save --ignore-scripts \
+	use_node && npm install --loglevel error --before 2027-01-09 --no-audit --no-fund --no-save --ignore-scripts \
 		--cache .cache/npm --prefix "$@"
 }
