@@ -22,10 +22,10 @@ func startWordPress(t *testing.T) site {
 	}
 }
 
-// serveWordPress starts WordPress on PHP's own server, with more code in wp-config.php, and returns
-// its address. Its packages load files from absolute paths, so they must be installed, and not just
+// serveWordPress starts WordPress on PHP's own server, with a must-use plugin, and returns its
+// address. Its packages load files from absolute paths, so they must be installed, and not just
 // unpacked.
-func serveWordPress(t *testing.T, db *mariaDB, config string) (addr string) {
+func serveWordPress(t *testing.T, db *mariaDB, plugin string) (addr string) {
 	t.Helper()
 	const installed = "/usr/share/wordpress"
 	if _, err := os.Stat(installed); err != nil {
@@ -36,7 +36,9 @@ func serveWordPress(t *testing.T, db *mariaDB, config string) (addr string) {
 	for _, name := range []string{"wp-admin", "wp-includes", "wp-load.php", "wp-settings.php"} {
 		must(t, os.Symlink(filepath.Join(installed, name), filepath.Join(dir, name)))
 	}
-	insertRecipes(t, filepath.Join(dir, "wp-config.php"), config)
+	plugins := filepath.Join(dir, "wp-content/mu-plugins")
+	must(t, os.MkdirAll(plugins, 0o700))
+	must(t, os.WriteFile(filepath.Join(plugins, "health.php"), []byte(plugin), 0o600))
 
 	php := func(args ...string) *exec.Cmd {
 		cmd := testenv.Command(testenv.RequireProgram(t, "php"), args...)
@@ -76,9 +78,7 @@ func (db *mariaDB) start() {
 
 func (db *mariaDB) Stop() { db.process.Stop(syscall.SIGTERM, testenv.Timeout) }
 
-func (db *mariaDB) Pause() { must(db.t, db.process.Cmd.Process.Signal(syscall.SIGSTOP)) }
-
-func (db *mariaDB) Resume() { must(db.t, db.process.Cmd.Process.Signal(syscall.SIGCONT)) }
+func (db *mariaDB) url() string { return "mysql://root@" + db.addr + "/shop" }
 
 func (db *mariaDB) query(sql string) string {
 	return output(db.t, exec.Command(testenv.RequireProgram(db.t, "mariadb"), "--no-defaults", "--host=127.0.0.1", db.portFlag(), "--execute", sql))

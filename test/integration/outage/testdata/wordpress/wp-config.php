@@ -1,5 +1,4 @@
 <?php
-// RECIPE
 define('DB_HOST', getenv('DATABASE'));
 define('DB_NAME', 'shop');
 define('DB_USER', 'root');

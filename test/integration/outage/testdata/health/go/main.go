@@ -1,12 +1,10 @@
 package main
 
 import (
-	"context"
 	"database/sql"
 	"log"
 	"net/http"
 	"os"
-	"time"
 
 	_ "github.com/jackc/pgx/v5/stdlib"
 )

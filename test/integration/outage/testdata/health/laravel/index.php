@@ -1,31 +1,6 @@
 <?php
-// A Laravel application whose "web" middleware reads the database, as a database session does.
+// Boots the application for each request, as PHP-FPM does.
 
-use Illuminate\Support\Facades\DB;
-use Illuminate\Support\Facades\Route;
-
-require 'Illuminate/autoload.php';
-
-class ReadSession
-{
-    public function handle($request, $next)
-    {
-        DB::select('SELECT 1');
-        return $next($request);
-    }
-}
-
-class Kernel extends Illuminate\Foundation\Http\Kernel
-{
-    protected $middlewareGroups = ['web' => [ReadSession::class]];
-}
-
-$app = new Illuminate\Foundation\Application(__DIR__);
-$app->singleton(Illuminate\Contracts\Debug\ExceptionHandler::class, Illuminate\Foundation\Exceptions\Handler::class);
-$app->booted(fn () => Route::middleware('web')->group(function () {
-    // RECIPE
-}));
-
-$kernel = new Kernel($app, $app['router']);
+$kernel = require __DIR__ . '/app.php';
 $request = Illuminate\Http\Request::capture();
 $kernel->terminate($request, $kernel->handle($request)->send());

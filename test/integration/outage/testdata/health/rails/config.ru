@@ -14,6 +14,13 @@ end
 Shop.initialize!
 
 Shop.routes.draw do
+  post "pay", to: ->(env) {
+    params = Rack::Request.new(env).params
+    insert = ["INSERT INTO payments SELECT ? FROM pg_sleep(?)", params["item"], params["seconds"]]
+    ActiveRecord::Base.connection.execute(ActiveRecord::Base.sanitize_sql(insert))
+    [201, {}, ["paid"]]
+  }
+
   # RECIPE
 end
 
