@@ -5,6 +5,7 @@ import { initDialog } from "./dialog.js";
 import { dropReclaimed, errorGroups, errorScan, initErrors, loadErrors, renewErrors, stopErrors } from "./errors.js";
 import { byId, causeOf, clockTime, count, element, formatTime, isDecline, plural, relativeTime, requestDetails, requestLine, setText, formatDuration } from "./format.js";
 import { find, followKey, initLookup } from "./lookup.js";
+import { showMatches } from "./matches.js";
 import { sharedNote } from "./references.js";
 import { newReport } from "./report.js";
 import { confirmExecuted, confirmRelease } from "./resolve.js";
@@ -15,11 +16,10 @@ import { showBlocked } from "./summary.js";
 
 const maxInFlight = 20;
 const maxTotals = 5;
-const maxQuoted = 80; // characters of the search text
 const longList = 20; // more keys than this are easier to check in a file
 const oldScan = 30; // seconds after which the list of unknown outcomes shows its age
 
-let proxy; // {call, now, counters, status, unreachable, readOnly, refresh}
+let proxy; // {call, now, counters, status, unreachable, readOnly, refresh, showUnresolved}
 let listError; // why the last scan for unfinished keys failed
 let searchMissed = false; // no key has one of the values in the search box
 let selectable = []; // the keys that the checkbox above the table selects
@@ -183,32 +183,10 @@ function showErrorScan({ n, declines, asOf, declinesAsOf, current, running, page
   setText(byId("load-errors"), running ? "Stop" : "Scan again");
 }
 
-// listNote says which items of a pasted list have been found.
-function listNote({ found, wanted, missing, inexact }, scanned) {
-  const n = wanted.length - missing.length;
-  return "Found " + count(n) + " of " + count(wanted.length) + (found.length === n ? "." : ", in " + plural(found.length, "key") + ".")
-    + (inexact.length > 0 ? " Found only in another letter case or form: " + inexact.join(", ") + "." : "")
-    + (missing.length > 0 ? (scanned ? " No match: " : " No match so far: ") + missing.join(", ") : "");
-}
-
-// matchNote says what the search has missed, and what the table leaves out. shown is the number of
-// keys that also pass the filters, and all is the number of keys.
-function matchNote(result, shown, all) {
-  const { found, wanted, missing, inexact, unreadable } = result;
+// isScanned reports whether the search has covered every key in the store.
+function isScanned() {
   const { current, searched, running } = errorScan();
-  const scanned = current && searched && !running && isComplete() && !isSearching() && !listError;
-  if (unreadable) {
-    return "This list can't be read, so keys that it names may be missing below. Paste only the references, one on each line. "
-      + "The first item that may have several values is: " + unreadable.slice(0, maxQuoted);
-  }
-  if (shown > maxKeys) return "The first " + count(maxKeys) + " are shown.";
-  if (found.length > 0 && wanted.length > 1) {
-    const hidden = found.length - shown;
-    return (hidden > 0 ? "The filters hide " + plural(hidden, "key") + ". " : "") + listNote(result, scanned);
-  }
-  if (shown > 0) return missing.length + inexact.length > 0 ? "No key has exactly this reference, request ID or hash. These keys contain the text." : "";
-  if (all === 0 && wanted.length === 0) return "";
-  return scanned ? "None of these keys match. A key that has failed since the scan may be missing." : "No match so far, but not all keys have been searched.";
+  return current && searched && !running && isComplete() && !isSearching() && !listError;
 }
 
 // filterKeys returns the keys that pass the route, cause and age filters.
@@ -221,10 +199,11 @@ function filterKeys(keys) {
 }
 
 // setSelectable lets the checkbox above the table select the exact matches if there are any, and
-// declines only if nothing else is shown.
-function setSelectable(shown, exact) {
-  const candidates = shown.some((k) => exact.has(k)) ? shown.filter((k) => exact.has(k)) : shown;
+// declines only if nothing else is shown. A rejected list has no such checkbox.
+function setSelectable(shown, { exact, rejection }) {
+  const candidates = exact.size > 0 ? shown.filter((k) => exact.has(k)) : shown;
   selectable = candidates.every(isDecline) ? candidates : candidates.filter((k) => !isDecline(k));
+  byId("select-all").hidden = rejection !== undefined || (shown.length > 0 && selectable.length === 0);
   const n = count(selectable.length);
   const hasDeclines = selectable.length < candidates.length;
   const text = candidates.length < shown.length ? "Only exact matches (" + n + ")" : "All " + n + (hasDeclines ? "" : " shown");
@@ -250,8 +229,8 @@ function showTable(groups) {
     setText(row.querySelector(".shared"), sharedNote(k));
   });
   byId("declines-note").hidden = listed.length === groups.length;
-  setText(byId("match-note"), matchNote(result, found.length, total(listed)));
-  setSelectable(shown, exact);
+  showMatches(result, { shown: found.length, all: total(listed), scanned: isScanned() });
+  setSelectable(shown, result);
   showSelection();
 }
 
@@ -282,6 +261,7 @@ export function showKeys() {
   };
   showErrorScan(work.errors);
   showBlocked(proxy.status(), work);
+  proxy.showUnresolved(total(failed));
   showInFlight(running);
 }
 

@@ -198,7 +198,8 @@ export function initLookup(p) {
   proxy = p;
   byId("by-hash").addEventListener("submit", (event) => {
     event.preventDefault();
-    lookUp(get(byId("hash").value.trim()), showFound);
+    const hash = byId("hash").value.trim().replace(/^'/, ""); // an export can put an apostrophe before a hash
+    lookUp(get(hash), showFound);
   });
   byId("key-route").addEventListener("change", showIdentityFields);
   byId("by-key").addEventListener("input", clearResult); // the result belongs to the previous key and client

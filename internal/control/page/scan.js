@@ -35,7 +35,6 @@ export const selection = new Map();
 const sleep = (ms) => new Promise((done) => { setTimeout(done, ms); });
 const timestamp = (k) => Date.parse(k.since) || Number.MAX_SAFE_INTEGER; // as strings, ".5Z" would sort after ".51Z"
 const older = (a, b) => timestamp(a) - timestamp(b);
-const exactFirst = (keys) => keys.toSorted((a, b) => query.isExact(b) - query.isExact(a));
 const groupName = (k) => JSON.stringify([k.state, k.route, causeOf(k)]);
 
 // listPage returns a page of the keys that match the parameters in filter.
@@ -61,17 +60,18 @@ export function add(groups, k) {
   const name = groupName(k);
   if (!groups.has(name)) {
     const labels = { state: k.state, route: k.route || "unknown route", cause: causeOf(k) || "unreadable", declined: isDecline(k) };
-    groups.set(name, { ...labels, keys: new Map(), dropped: 0 });
+    groups.set(name, { ...labels, keys: new Map(), dropped: 0, limit: 4 * maxKeys });
   }
   const group = groups.get(name);
   group.keys.set(k.key_hash, k); // a scan may return a key twice
-  if (group.keys.size <= 4 * maxKeys) return;
+  if (group.keys.size <= group.limit) return;
   const all = [...group.keys.values()].sort(older);
   const middle = all.splice(maxKeys, all.length - 2 * maxKeys);
-  const found = search ? exactFirst(middle.filter(query.matches)).slice(0, maxKeys) : [];
+  const found = search ? [...middle.filter(query.names), ...middle.filter(query.resembles).slice(0, maxKeys)] : [];
   const kept = new Set([...found, ...middle.filter((k) => selection.has(k.key_hash))]);
   group.dropped += middle.length - kept.size;
   group.keys = new Map([...all, ...kept].map((k) => [k.key_hash, k]));
+  group.limit = Math.max(group.limit, 2 * group.keys.size); // or a long list would sort the group for each key
 }
 
 // pruneSelection deselects the keys that a complete scan covers, but no longer found as the operator
@@ -157,7 +157,7 @@ export const unknownScan = ({ started, unknown }) => ({
 // setSearch sets the text that searchKeys looks for.
 export function setSearch(text) {
   search = text.trim();
-  query = newSearch(search);
+  query = newSearch(text);
   searchEdits++;
   if (isSearching()) nextScanAt = 0;
 }

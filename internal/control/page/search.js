@@ -2,86 +2,116 @@
 // percent-encoded, unprintable characters are replaced, and long values are truncated.
 
 import { decodePath } from "./format.js";
+import { damageOf, indexWords, parseList } from "./list.js";
 
 // The proxy truncates request IDs at 128 bytes, and references and paths at about twice that.
 const shortestTruncated = 125;
+const longestValue = 8192; // characters; a longer line is only read as a list
 
 const unprintable = /(?! )[\p{C}\p{Z}]/gu;
 const cutEscapes = /(%[0-9a-f]{0,2})+$/; // the remains of a character that truncation has split
 const encoder = new TextEncoder();
 
 const fold = (text) => text.trim().replace(unprintable, "\ufffd").normalize().toLowerCase();
-
-// matcher returns a function that reports whether a key's hash or request details contain text, or
-// are a truncated part of it.
-function matcher(text) {
-  const literal = fold(text);
-  const decoded = fold(decodePath(text));
-
-  const matches = (stored) => {
-    const value = fold(decodePath(stored));
-    if (value.includes(decoded) || fold(stored).includes(literal)) return true;
-
-    const start = value.replace(cutEscapes, "");
-    return start !== "" && decoded.includes(start) && encoder.encode(stored).length >= shortestTruncated;
-  };
-  return (k) => literal === ""
-    || [k.key_hash, k.reference, k.request_id, k.path, k.path ? k.method + " " + k.path : k.method].filter(Boolean).some(matches);
-}
+const mayBeTruncated = (stored) => encoder.encode(stored).length >= shortestTruncated;
 
 const identifiers = (k) => [k.key_hash, k.reference, k.request_id].filter(Boolean);
 const exactIdentifiers = (k) => identifiers(k.reference_inexact ? { ...k, reference: "" } : k);
+const details = (k) => [...identifiers(k), k.path, k.path ? k.method + " " + k.path : k.method].filter(Boolean);
 
-// splitList splits text into lines, or else at commas and semicolons, or else at spaces. It removes
-// the brackets of a JSON array, and the quotes and punctuation around each item.
-function splitList(list) {
-  const text = list.replace(/^\[(.*)\]$/s, "$1");
-  const separator = [/\n/, /[,;]/].find((s) => s.test(text)) ?? /\s/;
-  const items = text.split(separator).map((item) => item.replace(/^[\s"']+|[\s"',;]+$/g, ""));
-  return [...new Set(items)].filter(Boolean);
+// valueMatchers returns two tests of a key's hash and request details: whether one contains text,
+// and whether one is a truncated part of it. No key passes them if text can only be a list.
+function valueMatchers(text, isArray) {
+  if (text.includes("\n") || text.length > longestValue) return { contains: () => false, isCutFrom: () => false };
+  const literal = fold(text);
+  const decoded = fold(decodePath(text));
+
+  const isStart = (stored) => {
+    const start = fold(decodePath(stored)).replace(cutEscapes, "");
+    return start !== "" && decoded.includes(start);
+  };
+  return {
+    contains: (k) => details(k).some((stored) => fold(decodePath(stored)).includes(decoded) || fold(stored).includes(literal)),
+    isCutFrom: (k) => !isArray && details(k).filter(mayBeTruncated).some(isStart),
+  };
 }
 
-// hasSeveralValues reports whether an item of a list looks like a row of a table or a part of a JSON
-// object, or has a known identifier beside other words. The page doesn't guess which value is the
-// reference, because an amount can equal another order's number.
-function hasSeveralValues(item, known) {
-  if (/[,;|\t"{}]/.test(item)) return true;
-  const folded = fold(item);
-  return /[\s':=#()]/.test(item) && known.values().some((identifier) => folded.includes(identifier));
-}
+// newSearch returns a search for the text in the search box. A single line is a list only if no key
+// contains all of it. An item of a list must be a key's whole hash, reference or request ID. A match
+// is not exact if it differs in case, or if the proxy has altered the reference.
+export function newSearch(input) {
+  const text = input.trim();
+  const { isArray, items } = parseList(input);
+  const { contains, isCutFrom } = valueMatchers(text, isArray);
+  const itemsWith = indexWords(items);
+  const damaged = items.filter(damageOf);
+  const spellings = new Set([text, ...items.flatMap(({ written, value }) => [written, value])]);
+  const folded = new Set(spellings.values().map(fold));
 
-// newSearch returns a search for text. A single line is a list only if no key contains all of it,
-// because a reference can have spaces and commas. An item of a list must be a key's whole hash,
-// reference or request ID. A match is not exact if it differs in case, or if the proxy has altered
-// the reference.
-export function newSearch(text) {
-  const contains = matcher(text);
-  const items = splitList(text);
-  const folded = new Set(items.map(fold));
-  const isListed = (k) => identifiers(k).some((id) => folded.has(fold(id)));
-  const hasOneOf = (values) => (k) => exactIdentifiers(k).some((id) => values.has(id));
-  let isOneValue = false; // stays set, or resolving the key would turn its reference into a list
+  // The search remembers what it has matched, or resolving a key would change the meaning of the text.
+  let wasContained = false;
+  const matched = new Set(); // folded spellings
+  const matchedExactly = new Set();
+
+  // A reference can end in a quote or a comma, so an item keeps them if that matches a key.
+  const valueOf = ({ written, value }) => (matched.has(fold(written)) ? written : value);
+
+  // searchValue finds the matches, or none if the text's exact match has been resolved.
+  function searchValue(matches) {
+    const isResolved = matchedExactly.has(text) && !matches.some((k) => exactIdentifiers(k).includes(text));
+    return { wanted: [text], found: isResolved ? [] : matches };
+  }
+
+  // findRejection returns an item that matches no key but may name one, with either the identifier
+  // that it contains or its damage.
+  function findRejection(keys) {
+    const isUnmatched = (item) => !matched.has(fold(valueOf(item)));
+    for (const identifier of new Set(keys.flatMap(identifiers))) {
+      const item = itemsWith(identifier, mayBeTruncated(identifier)).find(isUnmatched);
+      if (item) return { item, identifier };
+    }
+    const item = damaged.find(isUnmatched);
+    return item && { item, damage: damageOf(item) };
+  }
+
+  function searchList(keys) {
+    const wanted = new Set(items.map(valueOf));
+    const open = new Set(wanted.difference(matchedExactly).values().map(fold)); // these accept a similar key
+    const present = new Set(keys.flatMap(exactIdentifiers));
+    for (const value of wanted.intersection(present)) open.add(fold(value));
+
+    const cut = new Set(keys.filter(isCutFrom));
+    return {
+      wanted: [...wanted],
+      found: keys.filter((k) => cut.has(k) || identifiers(k).some((id) => open.has(fold(id)))),
+      rejection: findRejection(keys.filter((k) => !cut.has(k))),
+    };
+  }
 
   return {
-    // matches and isExact decide which keys a scan must keep for run.
-    matches: (k) => contains(k) || isListed(k),
-    isExact: hasOneOf(new Set([text, ...items])),
+    // A scan must keep every key that the text names for run, but only some of those that it resembles.
+    names: (k) => identifiers(k).some((id) => folded.has(fold(id)) || !itemsWith(id, mayBeTruncated(id)).next().done),
+    resembles: (k) => contains(k) || isCutFrom(k),
 
     // run returns the keys that are found, the set of exact matches among them, and the values that
     // are wanted. Of those values, no key has the missing ones, and a key has the inexact ones only in
-    // another form. unreadable is the first missing value that may contain a reference.
+    // another form. If the result has a rejection, the list may name other keys too.
     run(keys) {
       if (text === "") return { found: keys, exact: new Set(), wanted: [], missing: [], inexact: [] };
-      const containing = text.includes("\n") ? [] : keys.filter(contains);
-      isOneValue ||= containing.length > 0;
-      const wanted = isOneValue ? [text] : items;
-      const found = isOneValue ? containing : keys.filter(isListed);
+      for (const id of keys.flatMap(identifiers).map(fold)) if (folded.has(id)) matched.add(id);
+      for (const id of keys.flatMap(exactIdentifiers)) if (spellings.has(id)) matchedExactly.add(id);
+      wasContained ||= keys.some(contains);
+      const onlyItemsMatch = !matched.has(fold(text)) && items.some(({ value }) => matched.has(fold(value)));
+      const isOneValue = wasContained && !onlyItemsMatch;
+
+      const { wanted, found, rejection } = isOneValue ? searchValue(keys.filter(this.resembles)) : searchList(keys);
+      const values = new Set(wanted);
       const present = new Set(found.flatMap(exactIdentifiers));
-      const known = new Set(keys.flatMap(identifiers).map(fold));
+      const similar = new Set(found.flatMap(identifiers).map(fold));
       const { inexact = [], missing = [] } = Object.groupBy(
-        wanted.filter((value) => !present.has(value)), (value) => (known.has(fold(value)) ? "inexact" : "missing"));
-      const unreadable = isOneValue ? undefined : missing.find((item) => hasSeveralValues(item, known));
-      return { found, exact: new Set(found.filter(hasOneOf(new Set(wanted)))), wanted, missing, inexact, unreadable };
+        values.difference(present), (value) => (similar.has(fold(value)) ? "inexact" : "missing"));
+      const exact = new Set(found.filter((k) => exactIdentifiers(k).some((id) => values.has(id))));
+      return { found, exact, wanted, missing, inexact, rejection };
     },
   };
 }

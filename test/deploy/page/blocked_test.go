@@ -200,6 +200,21 @@ func TestBadgesShowServerErrors(t *testing.T) {
 	b.waitText("#health[data-tone=warn]", "upstream errors")
 	b.waitText("#upstream-state[data-tone=bad]", "server errors")
 	p.wantRetry(t, u, "decline-1", 402, 1)
+	b.waitText("#health[data-tone=warn]", "serving, 2 unresolved")
+}
+
+func TestBadgeShowsOtherInstancesErrors(t *testing.T) {
+	t.Parallel()
+	u := newUpstream(t)
+	s := setup{upstream: u.URL, routes: referenceRoutes, store: redisStore(t)}
+	start(t, s).failPayments(t, u, "crash", 20, 500)
+	b := open(t, start(t, s).control, "/#token="+token, "")
+	b.waitRows(20)
+	if js[bool](b, "document.querySelector('#health').dataset.tone === 'good'") {
+		t.Fatalf("got a green %q above %q", b.text("#health"), b.text("#verdict"))
+	}
+	b.waitText("#health", "serving, 20 unresolved")
+	b.releaseAll(20)
 	b.waitText("#health[data-tone=good]", "serving")
 }
 

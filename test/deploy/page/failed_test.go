@@ -265,7 +265,7 @@ func TestSearchStoredForms(t *testing.T) {
 			b.search("inv\u00a03", "req-3")
 		},
 		"hash": func(b *tab) {
-			b.paste("#hash", " "+js[string](b, "document.querySelector('#keys .hash').textContent"))
+			b.paste("#hash", " '"+js[string](b, "document.querySelector('#keys .hash').textContent"))
 			b.click("#by-hash button")
 			b.waitState("unknown")
 		},

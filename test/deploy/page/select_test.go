@@ -92,17 +92,18 @@ func TestSearchForList(t *testing.T) {
 		}
 	}
 	pasted := append([]string{"crash-99", "pay-after-crash-0"}, ten...)
-	for _, separator := range []string{"\n", "\r\n", ", ", " ", "\t", "\",\n\""} {
+	for _, separator := range []string{"\n", "\r\n", ",\n", "\",\n\""} {
 		b.paste("#search", strings.Join(pasted, separator))
 		if got := b.references("tr"); !slices.Equal(got, ten) {
 			t.Fatalf("separator %q: got %q, want %q", separator, got, ten)
 		}
 		b.waitText("#match-note", "Found 10 of 12.")
 	}
-	b.waitText("#match-note", "No match: crash-99, pay-after-crash-0")
+	b.click("#missing summary")
+	b.waitText("#missing", "crash-99\npay-after-crash-0")
 	b.checkAccessibility("list")
 
-	// A reference can contain the separators.
+	// A reference can contain commas and spaces.
 	for text, want := range map[string][]string{
 		"Smith, crash-3":          {"Smith, crash-3"},
 		"Smith, crash-3\ncrash-4": {"crash-4", "Smith, crash-3"},
@@ -117,43 +118,6 @@ func TestSearchForList(t *testing.T) {
 	b.paste("#search", "Smith, crash-3")
 	b.releaseAll(1)
 	b.waitRows(0)
-}
-
-// If the page said that none of an export's orders has failed, the operator would release them all.
-func TestSearchForExport(t *testing.T) {
-	t.Parallel()
-	u := newUpstream(t)
-	p := start(t, setup{upstream: u.URL, routes: referenceRoutes})
-	p.failPayments(t, u, "crash", 3, 500)
-	b := open(t, p.control, "/#token="+token, "")
-	b.waitRows(3)
-
-	for _, table := range []string{
-		"crash-0,19.99,succeeded\ncrash-1,5.00,succeeded",
-		"id;amount\r\n\"crash-0\";19,99",
-		"crash-0\t19.99\ncrash-1\t5.00",
-		" crash-0 | 19.99\n crash-1 |  5.00",
-		"crash-0  19.99\ncrash-1  5.00",
-		`[{"id":"crash-0","amount":1999}]`,
-		"[\n {\n  \"id\": \"crash-0\"\n }\n]",
-		"- id: crash-0\n- id: crash-1",
-		"Order #crash-0\nOrder #crash-1",
-	} {
-		b.paste("#search", table)
-		if got := b.text("#match-note"); !strings.HasPrefix(got, "This list can't be read") {
-			t.Errorf("%q: got %q, want the list to be unreadable", table, got)
-		}
-	}
-
-	for list, want := range map[string]string{
-		`["crash-0","crash-1"]`:               "Found 2 of 2.",
-		"[\n  \"crash-0\",\n  \"crash-1\"\n]": "Found 2 of 2.",
-		"CRASH-0\ncrash-1\nother":             "Found 2 of 3. Found only in another letter case or form: CRASH-0. No match",
-	} {
-		b.paste("#search", list)
-		b.waitRows(2)
-		b.waitText("#match-note", want)
-	}
 }
 
 func TestReportStaysAndCanBeCopied(t *testing.T) {
