@@ -86,6 +86,8 @@ var operations = []operation{
 	{name: "event", path: "/webhooks/stripe", reference: "evt_1", first: success},
 	{name: "another event", path: "/webhooks/stripe", reference: "evt_2", first: success},
 	{name: "another sender's event", path: "/webhooks/mail", reference: "evt_1", first: success},
+
+	{name: "later success", path: "/payments", reference: "inv-99", first: success},
 }
 
 // freshFailure is too recent for the export, and has the reference of an exported key.

@@ -30,9 +30,9 @@ END
 idemproxy serve -c idemproxy.yaml
 `
 
-// runbookSetup creates the incident that the runbook resolves: a success, three lost responses, a
-// rejection, and a lost response without a reference. It also copies the runbook's script, with the
-// session's port in place of the documented one.
+// runbookSetup creates the incident that the runbook resolves: three lost responses, a rejection,
+// and a lost response without a reference, between two successes. It also saves a provider's pages,
+// and copies the runbook's script, with the session's port in place of the documented one.
 const runbookSetup = `
 idemproxy demo --api 127.0.0.1:3000` + runbookProxySetup + `
 pay() { curl -s "http://127.0.0.1:8080/payments$2" -H 'X-Account: acme' -H "Idempotency-Key: order-$1" -d "$3"; }
@@ -40,6 +40,8 @@ pay 0 '' '{"amount": 1999, "reference": "inv-0"}'
 for n in 1 2 3; do pay $n '?drop=first' '{"amount": 1999, "reference": "inv-'$n'"}'; done
 pay 4 '' '{"amount": "all", "reference": "inv-4"}'
 pay 5 '?drop=first' '{"amount": 1999}'
+pay 99 '' '{"amount": 1999, "reference": "inv-99"}'
+for n in 1 2 3; do echo '{"data": [{"metadata": {"order": "inv-'$n'"}, "status": "succeeded"}]}' >page-$n.json; done
 echo '{"amount": 1999}' >payment.json
 sed 's|http://127.0.0.1:[0-9]*|http://127.0.0.1:3000|' examples/runbook/check.py >check.py
 export MIN_AGE=1ms
@@ -127,7 +129,7 @@ func (s *chargingShop) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // providerSearch is the function that the runbook asks its reader to add.
-const providerSearch = `def provider(reference):
+const providerSearch = `def provider(reference: str) -> list[str]:
     with urllib.request.urlopen("http://127.0.0.1:3000/provider?reference=" + reference) as response:
         return [charge["reference"] for charge in json.load(response)["data"]]
 
@@ -140,7 +142,7 @@ func TestRunbookChargesOnceIfShopChargesBeforeCommit(t *testing.T) {
 	api := httptest.NewServer(shop)
 	t.Cleanup(api.Close)
 	containing := func(text string) block { return instruction(t, runbook, text) }
-	sendAll := block{pos: "the orders", text: `for order in inv-0 before-charge before-commit after-commit; do
+	sendAll := block{pos: "the orders", text: `for order in inv-0 before-charge before-commit after-commit inv-99; do
 curl -s http://127.0.0.1:8080/payments -H 'X-Account: acme' -H "Idempotency-Key: $order" -d '{"reference": "'$order'"}'
 done`}
 	script := withCheckScript(t, containing(runCheckScript))
@@ -161,7 +163,7 @@ done`}
 
 	shop.mu.Lock()
 	defer shop.mu.Unlock()
-	if want := map[string]int{"inv-0": 1, "before-charge": 1, "before-commit": 1, "after-commit": 1}; !maps.Equal(shop.charges, want) {
+	if want := map[string]int{"inv-0": 1, "before-charge": 1, "before-commit": 1, "after-commit": 1, "inv-99": 1}; !maps.Equal(shop.charges, want) {
 		t.Errorf("got the charges %v, want one for each order", shop.charges)
 	}
 }
