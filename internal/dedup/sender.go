@@ -44,5 +44,5 @@ func (r *Record) compareSender(op *policy.Operation) mismatch {
 }
 
 func (m mismatch) rejection() *rejection.Rejection {
-	return rejection.New(rejection.ReplayScope, "This idempotency key was used %s The request was not forwarded. If it is a new operation, give it a random key, such as a UUID.", string(m))
+	return rejection.New(rejection.ReplayScope, "This idempotency key was used %s The request was not forwarded. Use a new key, such as a random UUID, only for a new operation.", string(m))
 }

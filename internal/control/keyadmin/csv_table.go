@@ -11,7 +11,7 @@ import (
 )
 
 // startFromExport is the remedy for a file that lacks a column.
-const startFromExport = "start from the output of `idemproxy keys list --failed --csv`, and save it as UTF-8 CSV"
+const startFromExport = "start from the output of `idemproxy keys list --failed --older-than 1h --csv`, and save it as UTF-8 CSV"
 
 var (
 	// firstLineEndsInCR distinguishes the line ends of classic Mac OS from a CR inside a cell.

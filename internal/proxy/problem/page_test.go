@@ -86,3 +86,15 @@ func TestPageDataIsDocumented(t *testing.T) {
 		situations[string(page)] = data.Situation
 	}
 }
+
+// A visitor's own check can miss a request that is still running, so a page that mentions another
+// submission must send the visitor to the operator first.
+func TestPagesDoNotInviteDuplicates(t *testing.T) {
+	for _, reason := range []rejection.Reason{
+		rejection.OutcomeUnknown, rejection.UpstreamFailed, rejection.UpstreamTimeout, rejection.ReplayScope, rejection.KeyReuse,
+	} {
+		if text := templates[reason].page.text; !strings.Contains(text, "contact us") || strings.Contains(text, "check your") {
+			t.Errorf("%s: got %q, want the advice to contact the operator, without an alternative", reason, text)
+		}
+	}
+}

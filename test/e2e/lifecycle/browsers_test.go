@@ -150,7 +150,7 @@ func TestBrowsersGetHTMLErrors(t *testing.T) {
 			continue
 		}
 		text := string(res.Body)
-		if res.Get("Content-Type") != "text/html; charset=utf-8" || res.Get("Vary") != "Accept, Sec-Fetch-Mode" || !strings.Contains(text, "<h1>Your request is being processed</h1>\n<p>Please wait a moment and reload this page.</p>") {
+		if res.Get("Content-Type") != "text/html; charset=utf-8" || res.Get("Vary") != "Accept, Sec-Fetch-Mode" || !strings.Contains(text, "<h1>Your request is being processed</h1>\n<p>Please wait a moment and reload this page. Do not start a new request.</p>") {
 			t.Errorf("got\n%s\nwant the HTML page for in_progress", res)
 		}
 		res.Body = problem.Body
