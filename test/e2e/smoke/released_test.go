@@ -144,7 +144,9 @@ func createSnapshot(t *testing.T, store snapshotStore, encoding, file string) {
 		t.Fatalf("%s already exists; pass a new version to -release", file)
 	}
 	s := snapshot{Writer: strings.TrimSpace(runWriter(t, "version")), Replays: map[string]*harness.Response{}}
-	if version, _, _ := strings.Cut(strings.Fields(s.Writer)[1], "+"); version != *newVersion {
+	// A release without a number of its own is named with its commit, as in 1.2.3+1a2b3c4d.
+	build := strings.Fields(s.Writer)[1]
+	if number, _, _ := strings.Cut(build, "+"); *newVersion != number && *newVersion != build {
 		t.Fatalf("the binary is %q, want version %s; pass that version's binary to -writer", s.Writer, *newVersion)
 	}
 

@@ -9,16 +9,21 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// This version briefly keeps a large response whose client has left. The previous one must replay
+// An instance briefly keeps a large response whose client has left. The other version must replay
 // it, and must not mistake it for complete once its parts expire.
-func TestPreviousVersionReadsMissedResponse(t *testing.T) {
+func TestMissedResponsesAreShared(t *testing.T) {
+	t.Parallel()
+	forEachDirection(t, testMissedResponse)
+}
+
+func testMissedResponse(t *testing.T, writerBinary, readerBinary string) {
 	// The lease is never due for renewal, so only the mark of a disconnect counts as one.
 	const routes = "  - {name: images, path: /pay, lease: 1h}"
 	image := harness.RandomBody(1, partsSize)
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		up := harness.NewUpstream(t, harness.Created)
 		cfg := harness.Config{Store: s, UpstreamURL: up.URL, Routes: routes}
-		writer, reader := start(t, newBinary(), cfg), start(t, oldBinary(), cfg)
+		writer, reader := start(t, writerBinary, cfg), start(t, readerBinary, cfg)
 
 		for i, expired := range []int{1, 3} { // the number of a part
 			g := harness.NewGate(t)

@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-commit=cfbf937300d8eda57431532443a850aa0270e444
-version=1.2.0
+commit=4d5c562ed5ea02d9cd2d01307309df7c61f2bb52
+version=1.2.0+${commit:0:8}
 export TEST_PROGRAM=$PWD/bin/idemproxy TEST_OLD_PROGRAM=$PWD/.cache/compat/idemproxy-$commit
 
 if [ ! -x "$TEST_OLD_PROGRAM" ]; then
@@ -25,12 +25,12 @@ if [ ! -x "$TEST_OLD_PROGRAM" ]; then
 	rm -rf "$source"
 	mkdir -p "$source"
 	git archive "$commit" | tar -x -C "$source"
-	echo "compat: building $version from commit ${commit:0:8}"
+	echo "compat: building $version"
 	# Use the release's own Go, because keys also depend on the standard library's parsers.
 	toolchain=go$(sed -n 's/^go //p' "$source/go.mod")
 	[ "${GOTOOLCHAIN:-}" != local ] || toolchain=local
 	GOTOOLCHAIN=$toolchain CGO_ENABLED=0 go -C "$source" build -buildvcs=false -trimpath \
-		-ldflags "-s -w -X main.version=$version+${commit:0:8}" -o "$TEST_OLD_PROGRAM" ./cmd/idemproxy
+		-ldflags "-s -w -X main.version=$version" -o "$TEST_OLD_PROGRAM" ./cmd/idemproxy
 fi
 
 make --no-print-directory build

@@ -25,7 +25,7 @@ control:
   pprof: false
 upstream:
   url: http://127.0.0.1:3000
-  health_path: ""
+  health_path: /health
   response_timeout: 5m
   capacity: 0
   keep_alive: true
@@ -191,7 +191,6 @@ defaults:
   event_ids: false
   max_request_body: 10MiB
   record_response: full
-  max_response_body: 1MiB
   drop_response_headers: []
 routes:
   - name: payments
@@ -299,5 +298,4 @@ routes:
     event_ids: false
     max_request_body: 10MiB
     record_response: full
-    max_response_body: 1MiB
     drop_response_headers: []

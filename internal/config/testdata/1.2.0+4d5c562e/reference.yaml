@@ -36,7 +36,7 @@ control:                     # operator API: keys, status, drain, reload (docs/r
 
 upstream:
   url: http://127.0.0.1:3000 # http://, https://, h2c:// (HTTP/2 without TLS) or unix:///path/to.sock
-  health_path: ""            # such as /health, which should check the database; new keys wait while it fails; "" = /, none = no probes or streaks
+  health_path: /health       # no default; a path that reads the database; new keys wait while it fails; none = no probes or streaks
   response_timeout: 5m       # for guarded requests; a timeout leaves an unknown outcome
   capacity: 0                # new keys to forward at a time; others wait for up to 30s; 0 learns a limit in a spike
   keep_alive: true           # reuse upstream connections; set to false for legacy servers
@@ -212,7 +212,7 @@ routes:
       # page_file: /etc/idemproxy/error.html # your own error page for browsers (docs/reference/errors.md#browsers)
     max_request_body: 10MiB  # larger requests get 413
     # record_response: full  # full | status: store and replay only the status code
-    max_response_body: 1MiB  # larger responses are delivered but cannot be replayed
+    # max_response_body: 1MiB # larger responses cannot be replayed; if omitted, some are kept briefly (docs/reference/rules.md#large-responses-after-a-timeout)
     event_ids: false         # true: add IDs to Server-Sent Events (SSE), so that a retry can resume the stream
 
     # While the first request is in progress
