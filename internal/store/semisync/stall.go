@@ -2,15 +2,23 @@ package semisync
 
 import "time"
 
+// maxGap is the most that the time between two of a master's answers adds to a stall. Waiting
+// changes ask more often than that, so a longer gap means that the master was down. That time must
+// not use up Patience, because a replica may have been promoted meanwhile.
+const maxGap = 5 * MaxLag
+
 // A stall measures how long changes have waited for replicas that are behind, across short
 // recoveries.
 type stall struct {
-	began   time.Time // zero unless an awaited replica is behind
-	ended   time.Time
-	earlier time.Duration // spent before the latest recovery
+	length    time.Duration
+	countedAt time.Time // when length was last updated; zero unless an awaited replica is behind
+	ended     time.Time
 	// successor is the address of the replica that has been promoted, or "".
 	successor string
 }
+
+// active reports whether an awaited replica is behind.
+func (s *stall) active() bool { return !s.countedAt.IsZero() }
 
 // limit returns how long the stall may last.
 func (s *stall) limit() time.Duration {
@@ -22,24 +30,24 @@ func (s *stall) limit() time.Duration {
 
 // extend notes that a replica is behind, and returns the length of the stall.
 func (s *stall) extend() time.Duration {
-	if s.began.IsZero() {
-		s.began = time.Now()
-		if time.Since(s.ended) >= memory {
-			s.earlier = 0
-		}
+	switch {
+	case s.successor != "": // changes fail now, so the gaps between them count too
+		s.length += time.Since(s.countedAt)
+	case s.active():
+		s.length += min(time.Since(s.countedAt), maxGap)
+	case time.Since(s.ended) >= memory:
+		s.length = 0
 	}
-	return s.earlier + time.Since(s.began)
+	s.countedAt = time.Now()
+	return s.length
 }
 
 // end notes that the awaited replicas have acknowledged a change.
 func (s *stall) end(prompt bool) {
 	switch {
-	case !s.began.IsZero():
-		s.earlier += time.Since(s.began)
-		s.began = time.Time{}
-		s.ended = time.Now()
-		s.successor = ""
+	case s.active():
+		*s = stall{length: s.extend(), ended: time.Now()}
 	case prompt && time.Since(s.ended) >= calmTime:
-		s.earlier = 0
+		s.length = 0
 	}
 }
