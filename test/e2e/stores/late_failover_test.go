@@ -313,19 +313,11 @@ func TestEndpointMovesLateInRollingUpdate(t *testing.T) {
 	e := startEndpointSet(t, 1)
 	master, replica := e.replicaSet[0], e.replicaSet[1]
 	s := startShop(t, e.store, 1, harness.PaymentsRoute)
-	awaitCheck := func() {
-		master.Do("config", "resetstat")
-		harness.Eventually(t, "a periodic check", func() bool {
-			stats := master.Do("info", "commandstats").(string)
-			master.Do("config", "resetstat")
-			return strings.Contains(stats, "cmdstat_info")
-		})
-	}
 	s.payDuring(t, func() {
 		replica.Do("replicaof", "127.0.0.1", testenv.FreePort()) // unlike a restart, this keeps its uptime
 		s.awaitReplicasBehind(t, 1)
 		awaitPayments(t, s.up)
-		awaitCheck()
+		awaitCheck(t, master)
 		e.follow(t, master)
 		s.awaitReplicasBehind(t, 0)
 		awaitPayments(t, s.up)
@@ -418,9 +410,7 @@ func TestLostReplicaIsNoSuccessor(t *testing.T) {
 				lose(e.replicaSet[1])
 				s.awaitReplicasBehind(t, 1)
 			})
-			if s.unavailable > 0 {
-				t.Errorf("clients got 503 %d times, want none", s.unavailable)
-			}
+			s.wantNo503(t)
 			s.instances[0].AwaitMetrics(t, map[string]float64{`store_failures_total{op="claim"}`: 0})
 			s.wantEachPaymentOnce(t)
 		})
