@@ -184,11 +184,13 @@ func TestReturningMasterLoadsWhileInstanceStarts(t *testing.T) {
 	e := startEndpointSet(t, 1)
 	master := e.replicaSet[0]
 	runEarlierInstance(t, e.store, master)
-	master.Do("eval", `for i = 1, 700 do redis.call("set", "filler" .. i, string.rep("x", 1024)) end return 1`, 0)
+	// Loading takes seven seconds, and the master answers its clients after every 2 MB.
+	master.Do("eval", `for i = 1, 700 do redis.call("setrange", "filler" .. i, 65536, "x") end return 1`, 0)
+	e.awaitSync(t, master)
 	master.Do("config", "set", "rdbcompression", "no")
 	e.crashMaster(t, fromSnapshot)
 	e.promote()
-	master.BeginRestart("--key-load-delay", "10000", "--loading-process-events-interval-bytes", "1024")
+	master.BeginRestart("--key-load-delay", "10000")
 
 	s := startShop(t, e.store, 0, harness.PaymentsRoute)
 	s.instances = append(s.instances, harness.Start(t, harness.Config{
