@@ -87,7 +87,7 @@ func (s *shop) payDuring(t *testing.T, disrupt func()) {
 func (s *shop) wantEachPaymentOnce(t *testing.T) {
 	t.Helper()
 	for _, p := range s.instances {
-		p.AwaitMetrics(t, map[string]float64{`unrecorded_responses{route="payments"}`: 0, "store_data_loss_total": 0})
+		p.AwaitMetrics(t, map[string]float64{`unrecorded_responses{route="payments"}`: 0})
 	}
 	blocked := 0
 	for i, r := range s.payments {
@@ -109,6 +109,11 @@ func (s *shop) wantEachPaymentOnce(t *testing.T) {
 	}
 	if len(s.rejections) > 0 {
 		t.Errorf("%d payments were rejected, the first with %s", len(s.rejections), s.rejections[0])
+	}
+	for _, p := range s.instances {
+		if losses := p.Metric(t, "idemproxy_store_data_loss_total"); losses > 0 {
+			t.Errorf("an instance has reported %v losses of data", losses)
+		}
 	}
 }
 
