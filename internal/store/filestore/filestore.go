@@ -49,6 +49,12 @@ type Store struct {
 	stopped     sync.WaitGroup
 }
 
+// Callers find these optional interfaces by type assertion, which would miss a renamed method.
+var (
+	_ driver.Checker = (*Store)(nil)
+	_ driver.Meter   = (*Store)(nil)
+)
+
 // fileState holds either the open file or an error that explains why the file is unavailable.
 type fileState struct {
 	*file

@@ -29,6 +29,9 @@ type Store struct {
 	cancel context.CancelFunc
 }
 
+// Callers find this optional interface by type assertion, which would miss a renamed method.
+var _ driver.Meter = (*Store)(nil)
+
 // Open returns an empty Store. The Store deletes expired entries every c.CleanupInterval until it
 // is closed.
 func Open(c Config) *Store {
