@@ -9,8 +9,8 @@ const quote = (text) => "“" + (text.length > maxQuoted ? text.slice(0, maxQuot
 
 // rejectionNote says which item of a list can't be read, and what to do.
 function rejectionNote({ item, identifier, damage }) {
-  const problem = damage ?? "contains " + quote(identifier) + ", which identifies a key, but is not exactly that value";
-  return item.position + ", " + quote(item.written) + ", " + problem + ".";
+  const problem = damage ? "and " + damage : "but contains " + quote(identifier) + ", which identifies one";
+  return item.position + ", " + quote(item.written) + ", matches no key, " + problem + ".";
 }
 
 // matchNote says what the search has found, and what the table leaves out.

@@ -149,7 +149,7 @@ func TestListIsRejected(t *testing.T) {
 	}
 
 	b.paste("#search", "inv-2\nch_1,1001,1999,succeeded")
-	b.waitText("#list-error[data-tone=bad]", "Line 2, “ch_1,1001,1999,succeeded”, contains “1001”")
+	b.waitText("#list-error[data-tone=bad]", "Line 2, “ch_1,1001,1999,succeeded”, matches no key, but contains “1001”")
 	b.waitText("#list-error", "docs/operations/unknown-outcomes.md")
 	b.checkAccessibility("rejected-list")
 	b.screenshot("rejected-list")
