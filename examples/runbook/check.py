@@ -64,8 +64,9 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
         reference, state = row[column].strip(), row[status].strip()
         if not reference:
             sys.exit(f"{file}, line {line}: the row has no reference in {column!r}. Remove it only if it is none of the unresolved operations.")
-        results.setdefault(reference, []).append(reference if state in paid else f"line {line} of {file} has the status {state!r}")
-        if CONVERTED.fullmatch(reference):
+        is_paid = state.casefold() in map(str.casefold, paid)
+        results.setdefault(reference, []).append(reference if is_paid else f"line {line} of {file} has the status {state!r}")
+        if SCIENTIFIC.fullmatch(reference):
             converted = f"a spreadsheet may have turned it into {reference!r} on line {line} of {file}"
 
         # After a stray quote, a cell with line breaks can hold the rows that follow.
@@ -81,16 +82,19 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
             i = bisect.bisect_left(phrases, (phrase, 0))
             if i < len(phrases) and phrases[i][0].startswith(phrase):
                 return [f"line {phrases[i][1]} of {file} may have it in another spelling"]
-        return [converted] if converted and CONVERTIBLE.fullmatch(reference) else []
+        if DATE.fullmatch(reference):
+            return [f"a spreadsheet may have turned it into a date in {file}"]
+        return [converted] if converted and NUMBER.fullmatch(reference) else []
 
     find.__name__ = file
     return find
 
 
-# The references that a spreadsheet may take for a number or a date, and what it saves for them.
-MONTH = "(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*"
-CONVERTIBLE = re.compile(rf"([\d\W]|(?<=\d)e|{MONTH})+", re.IGNORECASE)
-CONVERTED = re.compile(rf"\d([.,]\d+)?e[+-]\d+|\d\d?[/.]\d\d?[/.](\d\d){{1,2}}|(\d\d?\W+)?{MONTH}(\W\d\d)?", re.IGNORECASE)
+# The references that a spreadsheet may take for a number or a date, and so replace beyond recognition.
+NUMBER = re.compile(r"\d+(e\d+)?", re.IGNORECASE)
+SCIENTIFIC = re.compile(r"\d([.,]\d+)?e[+-]\d+", re.IGNORECASE)
+DATE_PART = r"(\d\d?|(19|20)\d\d|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)"
+DATE = re.compile(rf"{DATE_PART}([-/.: ]{DATE_PART}){{1,2}}", re.IGNORECASE)
 
 
 def words(text: str) -> str:
@@ -178,6 +182,7 @@ def prove_searches() -> None:
 
 
 def main() -> None:
+    sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack a reference's characters
     prove_searches()
     rows, columns = read("failed.csv", ["state", "cause", "route", "method", "path", "reference", "reference_inexact", "outcome"])
     all_rows, _ = read("all.csv", ["key_hash", "reference"])

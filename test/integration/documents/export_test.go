@@ -240,28 +240,30 @@ func TestScriptReleasesNothingThatExportMayName(t *testing.T) {
 
 func TestScriptReadsSavedExports(t *testing.T) {
 	t.Parallel()
-	o := newOutage(t, []string{"café-7", "2027-01"}, []string{"inv-9"})
+	o := newOutage(t, []string{"café-7", "2027-01"}, []string{"inv-9", "123000000001"})
 	const export = exportStart + "café-7,5,succeeded\n2027-01,5,succeeded\n"
 	replace := func(pairs ...string) string { return strings.NewReplacer(pairs...).Replace(export) }
-	const clean = "café-7 500 executed\n2027-01 500 executed\ninv-9 500 not-executed\n"
+	const clean = "café-7 500 executed\n2027-01 500 executed\ninv-9 500 not-executed\n123000000001 500 not-executed\n"
 
 	for name, c := range map[string]struct{ content, output string }{
-		"clean":           {export, clean},
-		"Excel's UTF-8":   {"\ufeff" + replace("\n", "\r\n"), clean},
-		"semicolons":      {replace(",", ";"), clean},
-		"tabs":            {replace(",", "\t"), clean},
-		"padded cells":    {replace(",", " , "), clean},
-		"empty rows":      {export + "\n,,\n", clean},
-		"repeated header": {export + "order,amount,status\n", clean},
-		"date":            {replace("2027-01", "Jan-27"), "2027-01 500 left blank: the searches found [[\"a spreadsheet may have"},
-		"Windows-1252":    {replace("é", "\xe9"), "is not encoded in UTF-8"},
-		"title":           {"Payments\n" + export, "Remove any lines above the header"},
-		"two columns":     {replace("amount", "order"), "the column 'order' exactly once"},
-		"no reference":    {export + " ,5,succeeded\n", "line 6: the row has no reference"},
-		"shifted cells":   {export + "x,inv-9,5,succeeded\n", "line 6: the row has 4 cells"},
-		"other header":    {export + "amount,order,status\n5,inv-9,succeeded\n", "line 6: another header"},
-		"open quote":      {export + "\"x,5,succeeded\ninv-9,5,succeeded\n", "stray quote"},
-		"other statuses":  {replace("succeeded", "Paid"), "has the status 'Paid'"},
+		"clean":            {export, clean},
+		"Excel's UTF-8":    {"\ufeff" + replace("\n", "\r\n"), clean},
+		"uppercase status": {replace("succeeded", "SUCCEEDED"), clean},
+		"exponent":         {export + "1.23E+11,5,succeeded\n", "123000000001 500 left blank"},
+		"semicolons":       {replace(",", ";"), clean},
+		"tabs":             {replace(",", "\t"), clean},
+		"padded cells":     {replace(",", " , "), clean},
+		"empty rows":       {export + "\n,,\n", clean},
+		"repeated header":  {export + "order,amount,status\n", clean},
+		"date":             {replace("2027-01", "46388"), "2027-01 500 left blank: the searches found [['a spreadsheet may have"},
+		"Windows-1252":     {replace("é", "\xe9"), "is not encoded in UTF-8"},
+		"title":            {"Payments\n" + export, "Remove any lines above the header"},
+		"two columns":      {replace("amount", "order"), "the column 'order' exactly once"},
+		"no reference":     {export + " ,5,succeeded\n", "line 6: the row has no reference"},
+		"shifted cells":    {export + "x,inv-9,5,succeeded\n", "line 6: the row has 4 cells"},
+		"other header":     {export + "amount,order,status\n5,inv-9,succeeded\n", "line 6: another header"},
+		"open quote":       {export + "\"x,5,succeeded\ninv-9,5,succeeded\n", "stray quote"},
+		"other statuses":   {replace("succeeded", "Paid"), "has the status 'Paid'"},
 	} {
 		o.write("provider.csv", c.content)
 		wrote := o.check(documentedExport(t))
