@@ -66,12 +66,12 @@ func (s *Store) sendQueries(ctx context.Context, queries ...*replicaQuery) {
 			_ = pipe.Process(ctx, q.touch) // only queues the command
 		}
 		_ = pipe.Process(ctx, wait)
-		_, err = pipe.Exec(ctx)
+		_, _ = pipe.Exec(ctx) // each command has its own error
 	}
 
 	for _, q := range queries {
 		q.wait = wait
-		if q.touch.Err() == nil && q.touch.Val() == nil { // if login fails, go-redis sets neither
+		if err != nil {
 			q.touch.SetErr(err)
 		}
 	}
