@@ -315,3 +315,27 @@ func TestListingOfErrorsReadsNoDecline(t *testing.T) {
 		t.Errorf("got %d pages, want the index of failures to skip the successes", pages)
 	}
 }
+
+// Internal entries, such as the parts of large responses, can far outnumber the failures.
+func TestListingOfFailuresReadsNoInternalEntry(t *testing.T) {
+	t.Parallel()
+	server := testenv.StartPostgres(t)
+	s := open(t, server.URL(), "p:", nil)
+	write := func(id driver.ID) {
+		record := newRecord()
+		record.Token = driver.NewToken()
+		mustSwap(t, s, id, free, record)
+	}
+	write(driver.ID(strings.Repeat("a", 43)))
+	for range 200 {
+		write(driver.ID("." + driver.NewToken() + ".1"))
+	}
+
+	for _, filter := range []driver.Filter{driver.MayHaveFailed, driver.MayBeServerError} {
+		// Internal IDs sort first, so they would fill the page.
+		page, next, err := s.List(t.Context(), filter, "", 10)
+		if err != nil || len(page) != 1 || next != "" {
+			t.Errorf("filter %d: got %d entries, cursor %q, and error %v; want the one error", filter, len(page), next, err)
+		}
+	}
+}
