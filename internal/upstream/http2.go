@@ -1,7 +1,6 @@
 package upstream
 
 import (
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -30,7 +29,6 @@ const http2Backoff = 50 * time.Millisecond
 // has arrived.
 type http2 struct {
 	upstream *Upstream
-	tls      *tls.Config // nil for h2c
 
 	mu   sync.Mutex
 	idle []*http2Conn // LIFO: the most recently used connection is last

@@ -68,10 +68,11 @@ func (h *http2) connectOnce(ctx context.Context) (c *http2Conn, retry bool, err 
 
 // secure completes the TLS handshake, if the upstream uses TLS.
 func (h *http2) secure(ctx context.Context, socket net.Conn) (net.Conn, error) {
-	if h.tls == nil {
+	config := h.upstream.tlsFor(h2.NextProtoTLS)
+	if config == nil {
 		return socket, nil
 	}
-	c := tls.Client(socket, h.tls)
+	c := tls.Client(socket, config)
 	err := c.HandshakeContext(ctx)
 	if err == nil && c.ConnectionState().NegotiatedProtocol != h2.NextProtoTLS {
 		err = errors.New("upstream did not negotiate HTTP/2")

@@ -50,7 +50,7 @@ func (h *http1) shouldRenew(c *conn) bool {
 
 // isCheapToReplace reports whether a new connection needs no network, TLS handshake, or login.
 func (c *conn) isCheapToReplace() bool {
-	return c.local && !c.pinned && c.pool.tls == nil
+	return c.local && !c.pinned && c.pool.upstream.tls == nil
 }
 
 // isLocal reports whether c is a loopback or Unix socket connection. It is false with an

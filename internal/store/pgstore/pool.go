@@ -81,13 +81,7 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 		}
 	}
 
-	pool.BeforeConnect = func(_ context.Context, conn *pgx.ConnConfig) error {
-		now, err := c.parse()
-		if err == nil {
-			conn.User, conn.Password = now.ConnConfig.User, now.ConnConfig.Password
-		}
-		return err
-	}
+	pool.BeforeConnect = newRenewer(c, pool.ConnConfig).beforeConnect
 	return pgxpool.NewWithConfig(context.Background(), pool)
 }
 
@@ -132,25 +126,35 @@ func setIdleDefaults(pool *pgxpool.Config) error {
 // parse builds the pool configuration from the URL and credentials, reading them from files if
 // necessary.
 func (c Config) parse() (*pgxpool.Config, error) {
-	address, err := c.URL.OrFile(c.URLFile)
-	if err != nil {
-		return nil, fmt.Errorf("read postgres.url_file: %w", err)
-	}
-	password, err := c.Password.OrFile(c.PasswordFile)
-	if err != nil {
-		return nil, fmt.Errorf("read postgres.password_file: %w", err)
-	}
-	parsed, err := parseURL(address.Reveal())
+	address, password, err := c.readSecrets()
 	if err != nil {
 		return nil, err
 	}
-	if c.Username != "" {
-		parsed.ConnConfig.User = c.Username
+	parsed, err := parseURL(address)
+	if err != nil {
+		return nil, err
 	}
-	if password != "" {
-		parsed.ConnConfig.Password = password.Reveal()
-	}
+	c.overrideLogin(parsed.ConnConfig, password)
 	return parsed, nil
+}
+
+// readSecrets returns the URL and the separate password, which may be empty.
+func (c Config) readSecrets() (address, password string, err error) {
+	url, err := c.URL.OrFile(c.URLFile)
+	if err != nil {
+		return "", "", fmt.Errorf("read postgres.url_file: %w", err)
+	}
+	secret, err := c.Password.OrFile(c.PasswordFile)
+	if err != nil {
+		return "", "", fmt.Errorf("read postgres.password_file: %w", err)
+	}
+	return url.Reveal(), secret.Reveal(), nil
+}
+
+// overrideLogin replaces the URL's credentials with those that are configured separately.
+func (c Config) overrideLogin(conn *pgx.ConnConfig, password string) {
+	conn.User = cmp.Or(c.Username, conn.User)
+	conn.Password = cmp.Or(password, conn.Password)
 }
 
 // CheckURLFile returns the error that Open would report for the file that url_file names.

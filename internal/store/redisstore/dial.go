@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"idemproxy/internal/livefile"
 )
 
 // A dialer establishes authenticated connections. go-redis dials in the background and adds the
@@ -22,7 +24,7 @@ import (
 // operation to fail.
 type dialer struct {
 	credentials func(context.Context) (username, password string, err error)
-	tls         *tls.Config // nil disables TLS
+	tls         *livefile.ClientTLS // nil disables TLS
 	// certHost is the host name to verify in the certificate of a Cluster node or a replica that
 	// is advertised by IP address.
 	certHost string
@@ -95,7 +97,7 @@ func (d dialer) login(ctx context.Context, conn net.Conn, addr string) (net.Conn
 }
 
 func (d dialer) tlsFor(addr string) *tls.Config {
-	c := d.tls.Clone()
+	c := d.tls.Config()
 	if c.ServerName == "" {
 		c.ServerName, _, _ = net.SplitHostPort(addr)
 		if d.certHost != "" && net.ParseIP(c.ServerName) != nil {

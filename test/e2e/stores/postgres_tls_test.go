@@ -55,6 +55,13 @@ func TestPostgresVerifyCAWithSystemRootsChecksHost(t *testing.T) {
 func startPostgresWithTLS(t *testing.T, ca *harness.CA) *testenv.PostgresServer {
 	t.Helper()
 	server := testenv.StartPostgres(t)
+	renewPostgresCertificate(t, server, ca)
+	return server
+}
+
+// renewPostgresCertificate restarts server with a new certificate from ca.
+func renewPostgresCertificate(t *testing.T, server *testenv.PostgresServer, ca *harness.CA) {
+	t.Helper()
 	certFile, keyFile := ca.Issue("server", "database")
 	for name, source := range map[string]string{"server.crt": certFile, "server.key": keyFile} {
 		content, err := os.ReadFile(source)
@@ -70,5 +77,4 @@ func startPostgresWithTLS(t *testing.T, ca *harness.CA) *testenv.PostgresServer 
 		}
 	}
 	server.Restart("ssl=on")
-	return server
 }
