@@ -141,6 +141,14 @@ func (q *waitQueue) catchUp(c *Claim, outwaited bool) {
 	}
 }
 
+// IsAwaited reports whether a duplicate in this process is waiting for the claim's response.
+func (c *Claim) IsAwaited() bool {
+	w := &c.ledger.waiters
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.queues[c.op.ID] != nil || w.queues[c.op.ID+endQueueSuffix] != nil
+}
+
 func (w *waiters) join(id driver.ID) *waitQueue {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -5,12 +5,18 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"idemproxy/internal/store/driver"
 )
 
 // A missed response exceeds the default of max_response_body, and arrives after its client has
 // left. Only a retry can still receive it, so its body is kept for a few minutes. The key stays
 // completed after that, and a retry gets response_not_stored.
+//
+// Some gateways hide a disconnect, and a phone that loses its network reports none, so a duplicate
+// that waits for the response counts as a sign that the client has left. After a double click that
+// sign is wrong, and the client must get its response as if nothing were kept; see protectClient.
 
 const (
 	maxMissedResponse = 10 << 20 // bytes
@@ -21,6 +27,10 @@ const (
 	// sees their usage.
 	maxMissedTotal = 32 << 20
 	freeSpaceParts = 5
+
+	// Missed responses whose clients are still connected use at most one part in readAheadParts of
+	// max_buffered_bytes. That is half of what streams may use.
+	readAheadParts = 4
 )
 
 // A missedShare limits the space that an instance's missed responses take in the store. It is safe
@@ -64,8 +74,10 @@ func (m *missedShare) release(size int64) {
 func (e *execution) reserveMissed(res *http.Response, read int) bool {
 	rule := e.route.rule
 	size := max(res.ContentLength, int64(read))
-	needsKeeping := rule.ExceedsResponseLimit(size) && e.r.Context().Err() != nil
-	if !needsKeeping || rule.MaxResponseBodySet || size > maxMissedResponse {
+	if !rule.ExceedsResponseLimit(size) || rule.MaxResponseBodySet || size > maxMissedResponse {
+		return false
+	}
+	if e.r.Context().Err() == nil && !e.claim.IsAwaited() {
 		return false
 	}
 
@@ -81,6 +93,19 @@ func (e *execution) reserveMissed(res *http.Response, read int) bool {
 	}
 	e.claim.SetPartTTL(missedResponseTTL)
 	return true
+}
+
+// protectClient prepares the recording of a missed response for a client that may still want it,
+// and returns its recorder.Options.ReadAhead. It returns nil for any other response.
+func (e *execution) protectClient() *semaphore.Weighted {
+	if e.missedBytes == 0 || e.r.Context().Err() != nil {
+		return nil
+	}
+	// A slow client is disconnected when others need the memory that is charged to it. This client
+	// would need none if its response were only relayed.
+	memory := e.memory.Bodies()
+	*memory = memory.Detach()
+	return e.route.readAhead
 }
 
 // releaseMissed ends the reservation of a missed response, if there is one. The part that the body

@@ -18,15 +18,18 @@ import (
 
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/policy"
+	"idemproxy/internal/store/memstore"
 )
 
 const mib = 1 << 20
 
-// An imageService is a proxy in virtual time, whose upstream needs a second for each response.
+// An imageService is a proxy in virtual time, whose upstream is slow to respond.
 type imageService struct {
 	*testing.T
 	proxy      *Proxy
+	store      *faultyParts
 	image      []byte
+	delay      time.Duration // before each response
 	chunked    bool
 	breaksOff  bool          // the connection ends before the last byte
 	partDelay  time.Duration // how long the upstream takes for each dedup.PartSize of the body
@@ -42,13 +45,18 @@ func withImageService(t *testing.T, size int, rule policy.Rule, test func(*image
 			synctest.Test(t, func(t *testing.T) {
 				o := options("http://127.0.0.1:1", rule)
 				defer o.Store.Close()
+				store := &faultyParts{Store: o.Store.(*memstore.Store)}
+				o.Store = store
 				o.Log = zap.NewNop()
 				p, err := New(o)
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer p.forwarder.Upstream.Close()
-				s := &imageService{T: t, proxy: p, image: image, chunked: chunked, executions: map[string]int{}}
+				s := &imageService{
+					T: t, proxy: p, store: store, image: image, delay: time.Second, chunked: chunked,
+					executions: map[string]int{},
+				}
 				p.forwarder.Upstream.Guarded = s
 
 				test(s)
@@ -64,7 +72,7 @@ func withImageService(t *testing.T, size int, rule policy.Rule, test func(*image
 
 func (s *imageService) RoundTrip(r *http.Request) (*http.Response, error) {
 	s.executions[r.Header.Get("Idempotency-Key")]++
-	time.Sleep(time.Second)
+	time.Sleep(s.delay)
 	res := &http.Response{
 		StatusCode: 200, Header: http.Header{}, Request: r, ContentLength: int64(len(s.image)),
 		Body: io.NopCloser(pacedReader{bytes.NewReader(s.image), s.partDelay}),
