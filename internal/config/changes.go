@@ -47,7 +47,11 @@ func diff(x, y reflect.Value, path string, visit func(string)) {
 		}
 	case t.Kind() == reflect.Struct && !isScalar(t):
 		for i, name := range fieldNames(t) {
-			if name != "" {
+			switch {
+			case name == "":
+			case mustStayImplicit(x, name) != mustStayImplicit(y, name):
+				visit(join(path, name)) // the values may be equal, but their meaning is not
+			default:
 				diff(nthField(x, i), nthField(y, i), join(path, name), visit)
 			}
 		}

@@ -29,6 +29,30 @@ func TestChanges(t *testing.T) {
 	}
 }
 
+// Some settings mean something else if they are omitted than if they spell out their default.
+func TestChangesBetweenOmittedAndExplicit(t *testing.T) {
+	const plain = "routes: [{name: a, path: /a}]"
+	const webhook = "routes: [{name: a, path: /a, preset: webhook, key_from: [{header: X-Event}]"
+	for name, tc := range map[string]struct{ omitted, explicit, want string }{
+		"limit":           {plain, "routes: [{name: a, path: /a, max_response_body: 1MiB}]", "max_response_body"},
+		"inherited limit": {plain, plain + "\ndefaults: {max_response_body: 1MiB}", "max_response_body"},
+		"built-in route":  {"defaults: {ttl: 1h}", "defaults: {ttl: 1h, max_response_body: 1MiB}", "max_response_body"},
+		"no conditions":   {plain, "routes: [{name: a, path: /a, error_if: []}]", "error_if"},
+		"webhook methods": {webhook + "}]", webhook + ", methods: [POST]}]", "methods"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			omitted, explicit := load(t, tc.omitted), load(t, tc.explicit)
+			want := []string{"routes[0]." + tc.want}
+			if got := omitted.Changes(explicit); !slices.Equal(got, want) {
+				t.Errorf("after adding it: got %q, want %q", got, want)
+			}
+			if got := explicit.Changes(omitted); !slices.Equal(got, want) {
+				t.Errorf("after removing it: got %q, want %q", got, want)
+			}
+		})
+	}
+}
+
 func TestReloadable(t *testing.T) {
 	for path, want := range map[string]bool{
 		"routes": true, "routes[3].ttl": true, "limits.max_concurrent": true, "log.level": true, "log.access": true,

@@ -397,3 +397,38 @@ func TestRetriesReplayAcrossReloads(t *testing.T) {
 		})
 	}
 }
+
+// An omitted max_response_body has the same value as an explicit 1MiB, but allows an exception.
+func TestReloadAppliesExplicitResponseLimit(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	config := harness.Config{
+		Store: harness.MemoryStore(), UpstreamURL: up.URL, Routes: harness.PaymentsRoute,
+		Defaults: "in_flight: wait, max_response_body: 1MiB",
+	}
+	p := harness.Start(t, config)
+	wantDuplicate := func(status int) {
+		t.Helper()
+		gate := harness.NewGate(t)
+		up.SetHandler(harness.Gated(gate, harness.Text(200, strings.Repeat("x", 2*harness.MiB))))
+		req := harness.Request{Key: harness.NewKey()}
+		first := p.SendAsync(req)
+		gate.AwaitArrival(t)
+		second := p.StartWaiters(t, 1, req)[0]
+		gate.Open()
+		first.Wait(t).WantFresh(t, 200)
+		if got := second.Wait(t); got.Status != status {
+			t.Errorf("the duplicate got %.300s, want status %d", got, status)
+		}
+	}
+
+	removed := config
+	removed.Defaults = "in_flight: wait"
+	p.Reconfigure(t, removed)
+	p.AwaitReloads(t, "success", 1)
+	wantDuplicate(200)
+
+	p.Reconfigure(t, config)
+	p.AwaitReloads(t, "success", 2)
+	wantDuplicate(409)
+}
