@@ -28,7 +28,9 @@ func (errs *Errors) Add(path, format string, args ...any) {
 	*errs = append(*errs, Error{path, fmt.Sprintf(format, args...)})
 }
 
-// Require appends an error at path if ok is false.
+// Require appends an error at path if ok is false. Use it for a plain condition, such as n > 0.
+// If the condition would need a negation or an "or", state the bad case in an if statement and
+// call Add.
 func (errs *Errors) Require(ok bool, path, format string, args ...any) {
 	if !ok {
 		errs.Add(path, format, args...)

@@ -33,7 +33,9 @@ func (c Config) Validate() setting.Errors {
 	}
 	inRange := c.SampleRatio >= 0 && c.SampleRatio <= 1 // false for NaN
 	errs.Require(inRange, "sample_ratio", "must be a number between 0 and 1, such as 0.1")
-	errs.Require(!inRange || c.SampleRatio == 1 || c.OTLPEndpoint != "", "sample_ratio", "has no effect without tracing.otlp_endpoint")
+	if inRange && c.SampleRatio != 1 && c.OTLPEndpoint == "" {
+		errs.Add("sample_ratio", "has no effect without tracing.otlp_endpoint")
+	}
 	return errs
 }
 
