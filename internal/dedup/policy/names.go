@@ -2,6 +2,7 @@ package policy
 
 import (
 	"net"
+	"slices"
 	"strings"
 	"unicode"
 )
@@ -33,4 +34,9 @@ func CleanHost(h string) string {
 		}
 	}
 	return strings.TrimSuffix(strings.ToLower(strings.Trim(h, "[]")), ".")
+}
+
+// hasName reports whether names contains header, ignoring case.
+func hasName(names []string, header string) bool {
+	return header != "" && slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, header) })
 }
