@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"hash"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -49,6 +50,26 @@ const (
 	tagForm   = 'f' // body compared as a URL-encoded form
 	tagParts  = 'd' // body compared as a multipart form
 )
+
+// FingerprintOf returns the fingerprint of req under r. The fingerprint includes the rule's query
+// and header conditions, because they may be the only difference between two rules with the same
+// path.
+func (r *Rule) FingerprintOf(req selector.Request) FullFingerprint {
+	parts := r.Fingerprint
+	parts.Enabled = r.UsesFingerprint()
+	f := parts.Of(req)
+	if len(r.Query)+len(r.Headers) == 0 || f == (FullFingerprint{}) {
+		return f
+	}
+	b := f[:]
+	for _, named := range []map[string]string{r.Query, r.Headers} {
+		b = binary.AppendUvarint(b, uint64(len(named)))
+		for _, name := range slices.Sorted(maps.Keys(named)) {
+			b = appendPart(appendPart(b, name), named[name])
+		}
+	}
+	return sha256.Sum256(b)
+}
 
 // Of returns the fingerprint of req: the SHA-256 digest of the configured parts, each prefixed with
 // its tag and length.

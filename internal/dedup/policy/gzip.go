@@ -71,3 +71,17 @@ func gunzip(compressed []byte, limit int64) []byte {
 	}
 	return plain
 }
+
+// maxExpansion limits the work that a small gzip body can cause. Real JSON expands about tenfold.
+const maxExpansion = 100
+
+// ExpandedSize returns the size, in bytes, up to which Operation decompresses a gzip body.
+func (r *Rule) ExpandedSize(body []byte) int64 {
+	return min(gzipSize(body), maxExpansion*int64(len(body)), int64(r.MaxRequestBody))
+}
+
+// MayDecompress reports whether Operation may decompress the body of a request with the given
+// header.
+func (r *Rule) MayDecompress(header Header) bool {
+	return isGzip(header) && (r.KeyInBody() || r.identityInXML())
+}
