@@ -11,32 +11,35 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"idemproxy/internal/dedup/selector"
-	"idemproxy/internal/setting"
 )
 
+// This file validates the settings that read a request: its key, its client's identity, its
+// fingerprint, and its reference.
+
 // checkHeaders validates all header names and checks that no header is used for two purposes.
-func (r *Rule) checkHeaders(errs *setting.Errors) {
+func (v *validator) checkHeaders() {
+	r := v.rule
 	if len(r.HeaderName) == 0 && r.MissingHeader == MissingReject {
-		errs.Add("header_name", "is required when missing_header is \"reject\"; use a header name such as Idempotency-Key")
+		v.errs.Add("header_name", "is required when missing_header is \"reject\"; use a header name such as Idempotency-Key")
 	}
-	checkNames(errs, "header_name", r.HeaderName)
+	v.checkNames("header_name", r.HeaderName)
 	if !r.TenantIsHost() {
-		checkHeader(errs, "tenant_header", r.TenantHeader)
+		v.checkHeader("tenant_header", r.TenantHeader)
 	}
-	checkHeader(errs, "identity_header", r.IdentityHeader)
-	checkHeader(errs, "replay_header", r.ReplayHeader)
+	v.checkHeader("identity_header", r.IdentityHeader)
+	v.checkHeader("replay_header", r.ReplayHeader)
 
 	if r.TenantHeader == "" && r.RequireTenant != nil {
-		errs.Add("require_tenant", "has no effect without tenant_header")
+		v.errs.Add("require_tenant", "has no effect without tenant_header")
 	}
 	if r.IdentityHeader != "" && len(r.Identity.Headers) > 0 {
-		errs.Add("identity_header", "is shorthand for identity.headers; set only one of them")
+		v.errs.Add("identity_header", "is shorthand for identity.headers; set only one of them")
 	}
-	checkNames(errs, "identity.headers", r.Identity.Headers)
-	oneOf(errs, "identity.on_missing", r.Identity.OnMissing, IdentityReject, IdentityAnonymous)
-	checkNames(errs, "fingerprint.headers", r.Fingerprint.Headers)
-	checkNames(errs, "replay_scope_headers", r.ReplayScopeHeaders)
-	checkNames(errs, "drop_response_headers", r.DropResponseHeaders)
+	v.checkNames("identity.headers", r.Identity.Headers)
+	oneOf(v, "identity.on_missing", r.Identity.OnMissing, IdentityReject, IdentityAnonymous)
+	v.checkNames("fingerprint.headers", r.Fingerprint.Headers)
+	v.checkNames("replay_scope_headers", r.ReplayScopeHeaders)
+	v.checkNames("drop_response_headers", r.DropResponseHeaders)
 
 	for i, h := range r.IdentityHeaders() {
 		at := "identity_header"
@@ -44,14 +47,14 @@ func (r *Rule) checkHeaders(errs *setting.Errors) {
 			at = fmt.Sprintf("identity.headers[%d]", i)
 		}
 		if hasName(r.HeaderName, h) {
-			errs.Add(at, "must differ from header_name")
+			v.errs.Add(at, "must differ from header_name")
 		}
 		if strings.EqualFold(h, r.TenantHeader) {
-			errs.Add(at, "must differ from tenant_header")
+			v.errs.Add(at, "must differ from tenant_header")
 		}
 	}
 	if hasName(r.HeaderName, r.TenantHeader) {
-		errs.Add("tenant_header", "must differ from header_name")
+		v.errs.Add("tenant_header", "must differ from header_name")
 	}
 }
 
@@ -60,127 +63,130 @@ func (r *Rule) checkHeaders(errs *setting.Errors) {
 // them.
 var headerVariable = regexp.MustCompile(`(?i)(^http_|\bheaders?\.)[\w-]+$`)
 
-// checkHeader validates a header name, which may be empty. It reports errors under the setting path
-// given by at.
-func checkHeader(errs *setting.Errors, at, name string) {
+// checkHeader validates a header name, which may be empty.
+func (v *validator) checkHeader(at, name string) {
 	if strings.EqualFold(name, "Host") {
-		errs.Add(at, "Host cannot be used here; to match a host, use the route's host setting, and to give each host its own keys, set tenant_header to Host")
+		v.errs.Add(at, "Host cannot be used here; to match a host, use the route's host setting, and to give each host its own keys, set tenant_header to Host")
 	}
 	valid := httpguts.ValidHeaderFieldName(name) &&
 		!strings.ContainsAny(name, "$*") && !headerVariable.MatchString(name)
 	if name != "" && !valid {
-		errs.Add(at, notAHeader)
+		v.errs.Add(at, notAHeader)
 	}
 }
 
 // checkNames validates a list of header names.
-func checkNames(errs *setting.Errors, path string, names []string) {
+func (v *validator) checkNames(path string, names []string) {
 	for i, n := range names {
 		at := path
 		if len(names) > 1 || path != "header_name" {
 			at = fmt.Sprintf("%s[%d]", path, i)
 		}
-		checkHeader(errs, at, n)
-		errs.Require(n != "", at, notAHeader)
-		errs.Require(slices.IndexFunc(names, func(m string) bool {
+		v.checkHeader(at, n)
+		v.errs.Require(n != "", at, notAHeader)
+		v.errs.Require(slices.IndexFunc(names, func(m string) bool {
 			return strings.EqualFold(m, n)
 		}) == i, at, "is listed twice")
 	}
 }
 
-func (r *Rule) checkFingerprint(errs *setting.Errors) {
+func (v *validator) checkFingerprint() {
+	r := v.rule
 	f := r.Fingerprint
-	oneOf(errs, "fingerprint.body", f.Body, BodyAuto, BodyExact, BodyJSON, BodyXML)
+	oneOf(v, "fingerprint.body", f.Body, BodyAuto, BodyExact, BodyJSON, BodyXML)
 	if f.Body == BodyXML && r.keyedByFingerprint() {
-		errs.Add("fingerprint.body",
+		v.errs.Add("fingerprint.body",
 			"can't be \"xml\" with a fingerprint in key_from, because some clients write each attempt differently, which would then execute again; take the key from a value, such as {xml: /Envelope/Body/pay/orderNo}")
 	}
 	for i, p := range f.Parts {
-		oneOf(errs, fmt.Sprintf("fingerprint.parts[%d]", i), p, PartMethod, PartPath, PartQuery, PartBody)
-		errs.Require(slices.Index(f.Parts, p) == i, fmt.Sprintf("fingerprint.parts[%d]", i), "is listed twice")
+		oneOf(v, fmt.Sprintf("fingerprint.parts[%d]", i), p, PartMethod, PartPath, PartQuery, PartBody)
+		v.errs.Require(slices.Index(f.Parts, p) == i, fmt.Sprintf("fingerprint.parts[%d]", i), "is listed twice")
 	}
 	for i, name := range f.Cookies {
 		if !httpguts.ValidHeaderFieldName(name) || strings.Contains(name, "*") {
-			errs.Add(fmt.Sprintf("fingerprint.cookies[%d]", i), "must be a cookie name, such as PHPSESSID")
+			v.errs.Add(fmt.Sprintf("fingerprint.cookies[%d]", i), "must be a cookie name, such as PHPSESSID")
 		}
-		errs.Require(slices.Index(f.Cookies, name) == i, fmt.Sprintf("fingerprint.cookies[%d]", i), "is listed twice")
+		v.errs.Require(slices.Index(f.Cookies, name) == i, fmt.Sprintf("fingerprint.cookies[%d]", i), "is listed twice")
 	}
 	for i, ignored := range f.Ignore {
-		f.checkIgnored(errs, fmt.Sprintf("fingerprint.ignore[%d]", i), ignored)
+		v.checkIgnored(fmt.Sprintf("fingerprint.ignore[%d]", i), ignored)
 	}
 
 	if !r.UsesFingerprint() && len(f.Ignore)+len(f.Headers)+len(f.Cookies) > 0 {
-		errs.Add("fingerprint.enabled", "is false, so the headers, cookies, and ignore settings have no effect; remove them")
+		v.errs.Add("fingerprint.enabled", "is false, so the headers, cookies, and ignore settings have no effect; remove them")
 	}
 	if f.Enabled && len(f.Parts)+len(f.Headers)+len(f.Cookies) == 0 {
-		errs.Add("fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled to false")
+		v.errs.Add("fingerprint.parts", "must not be empty; to disable fingerprinting, set enabled to false")
 	}
 }
 
 // checkIgnored validates an entry of fingerprint.ignore.
-func (f *FingerprintRule) checkIgnored(errs *setting.Errors, at, ignored string) {
+func (v *validator) checkIgnored(at, ignored string) {
+	f := v.rule.Fingerprint
 	switch {
 	case f.Body == BodyXML:
-		errs.Require(selector.IsXMLPath(ignored), at, notAnXMLPath)
+		v.errs.Require(selector.IsXMLPath(ignored), at, notAnXMLPath)
 	case isField(ignored) && !strings.HasPrefix(ignored, "$."): // "$." begins JSONPath, not a field's name
 		if strings.Trim(ignored, "*") == "" || strings.LastIndex(ignored, "*") > 0 {
-			errs.Add(at, "must be a form field name; the wildcard \"*\" is allowed only as a prefix (for example, \"*_token\" matches csrf_token)")
+			v.errs.Add(at, "must be a form field name; the wildcard \"*\" is allowed only as a prefix (for example, \"*_token\" matches csrf_token)")
 		}
 		if f.Body == BodyExact {
-			errs.Add(at, "is a form field, which has no effect while fingerprint.body is \"exact\"")
+			v.errs.Add(at, "is a form field, which has no effect while fingerprint.body is \"exact\"")
 		}
 	default:
-		errs.Require(isPointer(ignored), at, notAPointer)
+		v.errs.Require(isPointer(ignored), at, notAPointer)
 		if f.Body != BodyJSON && isPointer(ignored) {
-			errs.Add(at, "is a JSON pointer or an XML path, which has no effect unless fingerprint.body is \"json\" or \"xml\"")
+			v.errs.Add(at, "is a JSON pointer or an XML path, which has no effect unless fingerprint.body is \"json\" or \"xml\"")
 		}
 	}
 }
 
 // checkKeyFrom validates the sources of derived keys.
-func (r *Rule) checkKeyFrom(errs *setting.Errors) {
+func (v *validator) checkKeyFrom() {
+	r := v.rule
 	if r.MissingHeader == MissingReject && len(r.KeyFrom) > 0 {
-		errs.Add("key_from", "has no effect unless missing_header is \"derive\" or \"pass-through\"")
+		v.errs.Add("key_from", "has no effect unless missing_header is \"derive\" or \"pass-through\"")
 	}
 	if r.MissingHeader == MissingPassThrough && len(r.KeyFrom)+len(r.HeaderName) == 0 {
-		errs.Add("key_from", "is required, because the route has no key header; select the value that identifies an operation or event, such as [{json: /id}]")
+		v.errs.Add("key_from", "is required, because the route has no key header; select the value that identifies an operation or event, such as [{json: /id}]")
 	}
 	if r.MissingHeader == MissingDerive && len(r.KeyFrom) == 0 {
-		errs.Add("key_from", "is required when missing_header is \"derive\"; list the key sources, such as [{header: X-GitHub-Delivery}]")
+		v.errs.Add("key_from", "is required when missing_header is \"derive\"; list the key sources, such as [{header: X-GitHub-Delivery}]")
 	}
 
 	for i, s := range r.KeyFrom {
 		at := fmt.Sprintf("key_from[%d]", i)
-		values := r.checkKeySelector(errs, at, s.Selector)
-		errs.Require(values+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of these keys: header, json, xml, query, form, cookie, path, all, fingerprint, pass")
+		values := v.checkKeySelector(at, s.Selector)
+		v.errs.Require(values+countSet(len(s.All) > 0, s.Fingerprint != 0, s.Pass) == 1, at, "set exactly one of these keys: header, json, xml, query, form, cookie, path, all, fingerprint, pass")
 		for j, place := range s.All {
 			in := fmt.Sprintf("%s.all[%d]", at, j)
-			errs.Require(r.checkKeySelector(errs, in, place.Selector) == 1, in, "set exactly one of these keys: header, json, xml, query, form, cookie, path")
+			v.errs.Require(v.checkKeySelector(in, place.Selector) == 1, in, "set exactly one of these keys: header, json, xml, query, form, cookie, path")
 		}
-		errs.Require(s.varies(), at+".all", "gives every matching request the same key; add a selector without equals, such as {json: /variables/orderId}")
+		v.errs.Require(s.varies(), at+".all", "gives every matching request the same key; add a selector without equals, such as {json: /variables/orderId}")
 		isLast := i == len(r.KeyFrom)-1
 		if s.Pass && !isLast {
-			errs.Add(at, "\"pass\" must be the last source, because later sources are never tried")
+			v.errs.Add(at, "\"pass\" must be the last source, because later sources are never tried")
 		}
 		if s.Fingerprint != 0 {
-			r.checkFingerprintSource(errs, at+".fingerprint", s.Fingerprint, isLast)
+			v.checkFingerprintSource(at+".fingerprint", s.Fingerprint, isLast)
 		}
 	}
 }
 
 // checkFingerprintSource validates a source in key_from that uses the fingerprint as the key.
-func (r *Rule) checkFingerprintSource(errs *setting.Errors, at string, window time.Duration, isLast bool) {
+func (v *validator) checkFingerprintSource(at string, window time.Duration, isLast bool) {
+	r := v.rule
 	if window < time.Millisecond {
-		errs.Add(at, "must be at least 1ms; a typical value is 10s")
+		v.errs.Add(at, "must be at least 1ms; a typical value is 10s")
 	}
 	if !r.Fingerprint.Enabled && !slices.Contains(r.Fingerprint.Parts, PartBody) {
-		errs.Add(at, "would treat different events as duplicates; add body to the route's fingerprint.parts")
+		v.errs.Add(at, "would treat different events as duplicates; add body to the route's fingerprint.parts")
 	}
 	if r.isAnonymous() && r.RecordResponse != RecordStatus {
-		errs.Add(at, "would treat identical requests from different clients as duplicates; identify the client, for example with identity: {from: [{cookie: PHPSESSID}]}, or, for a webhook, set record_response to status")
+		v.errs.Add(at, "would treat identical requests from different clients as duplicates; identify the client, for example with identity: {from: [{cookie: PHPSESSID}]}, or, for a webhook, set record_response to status")
 	}
 	if !isLast {
-		errs.Add(at, "must be the last source, because it matches every request")
+		v.errs.Add(at, "must be the last source, because it matches every request")
 	}
 }
 
@@ -190,87 +196,90 @@ func (s *KeySource) varies() bool {
 }
 
 // checkIdentityFrom validates the selectors that identify a client.
-func (r *Rule) checkIdentityFrom(errs *setting.Errors) {
+func (v *validator) checkIdentityFrom() {
+	r := v.rule
 	for i, s := range r.Identity.From {
 		at := fmt.Sprintf("identity.from[%d]", i)
-		errs.Require(r.checkSelector(errs, at, s) == 1, at, "set exactly one of these keys: header, json, xml, query, form, cookie, path")
-		errs.Require(slices.Index(r.Identity.From, s) == i, at, "is listed twice")
+		v.errs.Require(v.checkSelector(at, s) == 1, at, "set exactly one of these keys: header, json, xml, query, form, cookie, path")
+		v.errs.Require(slices.Index(r.Identity.From, s) == i, at, "is listed twice")
 		if hasName(r.HeaderName, s.Header) {
-			errs.Add(at+".header", "must differ from header_name")
+			v.errs.Add(at+".header", "must differ from header_name")
 		}
 	}
 }
 
 // checkJWT validates identity.jwt.
-func (r *Rule) checkJWT(errs *setting.Errors) {
+func (v *validator) checkJWT() {
+	r := v.rule
 	t := r.Identity.JWT
-	oneOf(errs, "identity.jwt.on_invalid", t.OnInvalid, InvalidReject, InvalidMissing)
+	oneOf(v, "identity.jwt.on_invalid", t.OnInvalid, InvalidReject, InvalidMissing)
 	keys := countSet(string(t.JWKSURL), t.JWKSFile, t.SecretFile)
 	if t.Claim == "" {
-		errs.Require(keys == 0 && t.Issuer == "" && t.Audience == "", "identity.jwt", "has no effect without a claim name; set identity.jwt.claim (for example, to \"sub\")")
+		v.errs.Require(keys == 0 && t.Issuer == "" && t.Audience == "", "identity.jwt", "has no effect without a claim name; set identity.jwt.claim (for example, to \"sub\")")
 		return
 	}
 
-	errs.Require(keys == 1, "identity.jwt", "set exactly one of jwks_url, jwks_file, or secret_file so that tokens can be verified")
+	v.errs.Require(keys == 1, "identity.jwt", "set exactly one of jwks_url, jwks_file, or secret_file so that tokens can be verified")
 	if t.JWKSURL != "" && !isHTTP(t.JWKSURL) {
-		errs.Add("identity.jwt.jwks_url", "must be an http:// or https:// URL without credentials, such as https://id.example.com/.well-known/jwks.json")
+		v.errs.Add("identity.jwt.jwks_url", "must be an http:// or https:// URL without credentials, such as https://id.example.com/.well-known/jwks.json")
 	}
-	errs.Require(r.IdentityHeader == "", "identity_header", "cannot be combined with identity.jwt; list the header in identity.headers instead")
+	v.errs.Require(r.IdentityHeader == "", "identity_header", "cannot be combined with identity.jwt; list the header in identity.headers instead")
 	if hasName(r.Identity.Headers, "Authorization") {
-		errs.Add("identity.headers", "must not include Authorization when identity.jwt is set, because a refreshed token would count as a different client")
+		v.errs.Add("identity.headers", "must not include Authorization when identity.jwt is set, because a refreshed token would count as a different client")
 	}
 	if hasName(r.HeaderName, "Authorization") {
-		errs.Add("header_name", "must not be Authorization, which carries the token for identity.jwt")
+		v.errs.Add("header_name", "must not be Authorization, which carries the token for identity.jwt")
 	}
 }
 
-func (r *Rule) checkReference(errs *setting.Errors) {
+func (v *validator) checkReference() {
+	r := v.rule
 	ref := r.Reference
-	errs.Require(r.checkSelector(errs, "reference", ref) <= 1, "reference", "set only one of these keys: header, json, xml, query, form, cookie, path")
+	v.errs.Require(v.checkSelector("reference", ref) <= 1, "reference", "set only one of these keys: header, json, xml, query, form, cookie, path")
 	const logged = "must not be a value that identifies the client, because references are logged; select a business identifier, such as an order number"
 	if r.isCredentialHeader(ref.Header) {
-		errs.Add("reference.header", logged)
+		v.errs.Add("reference.header", logged)
 	}
 	if slices.Contains(r.Fingerprint.Cookies, ref.Cookie) {
-		errs.Add("reference.cookie", logged)
+		v.errs.Add("reference.cookie", logged)
 	}
 	identifies := func(s selector.Selector) bool {
 		coversCookie := ref.Cookie != "" && selector.MatchesCookie(s.Cookie, ref.Cookie)
 		return s == ref || coversCookie
 	}
 	if ref != (selector.Selector{}) && slices.ContainsFunc(r.Identity.From, identifies) {
-		errs.Add("reference", logged)
+		v.errs.Add("reference", logged)
 	}
 	if strings.HasSuffix(ref.Cookie, "*") {
-		errs.Add("reference.cookie", "must be the name of one cookie, without a wildcard")
+		v.errs.Add("reference.cookie", "must be the name of one cookie, without a wildcard")
 	}
 }
 
 // checkKeySelector is like checkSelector, for a selector in key_from.
-func (r *Rule) checkKeySelector(errs *setting.Errors, at string, p selector.Selector) int {
-	if p.Header != "" && hasName(r.HeaderName, p.Header) {
-		errs.Add(at+".header", "must differ from header_name, because key_from applies only to requests without that header")
+func (v *validator) checkKeySelector(at string, p selector.Selector) int {
+	if p.Header != "" && hasName(v.rule.HeaderName, p.Header) {
+		v.errs.Add(at+".header", "must differ from header_name, because key_from applies only to requests without that header")
 	}
-	return r.checkSelector(errs, at, p)
+	return v.checkSelector(at, p)
 }
 
 // checkSelector validates p and returns the number of fields set in p.
-func (r *Rule) checkSelector(errs *setting.Errors, at string, p selector.Selector) int {
-	checkHeader(errs, at+".header", p.Header)
+func (v *validator) checkSelector(at string, p selector.Selector) int {
+	v.checkHeader(at+".header", p.Header)
 	if p.JSON != "" && !isPointer(p.JSON) {
-		errs.Add(at+".json", notAPointer)
+		v.errs.Add(at+".json", notAPointer)
 	}
 	if p.XML != "" && !selector.IsXMLPath(p.XML) {
-		errs.Add(at+".xml", notAnXMLPath)
+		v.errs.Add(at+".xml", notAnXMLPath)
 	}
 	if p.Cookie != "" && !httpguts.ValidHeaderFieldName(p.Cookie) {
-		errs.Add(at+".cookie", "must be a cookie name, such as cart_id")
+		v.errs.Add(at+".cookie", "must be a cookie name, such as cart_id")
 	}
 	if p.Cookie == "*" || strings.Contains(strings.TrimSuffix(p.Cookie, "*"), "*") {
-		errs.Add(at+".cookie", "allows the wildcard \"*\" only after a prefix, as in wordpress_logged_in_*")
+		v.errs.Add(at+".cookie", "allows the wildcard \"*\" only after a prefix, as in wordpress_logged_in_*")
 	}
-	if p.Path != "" && !r.hasWildcard(p.Path) {
-		errs.Add(at+".path", "must be the name of one of the route's wildcards, such as id for /orders/{id}/pay")
+	if p.Path != "" && !v.rule.hasWildcard(p.Path) {
+		v.errs.Add(at+".path", "must be the name of one of the route's wildcards, such as id for /orders/{id}/pay")
 	}
 	return countSet(p.Header, p.JSON, p.XML, p.Query, p.Form, p.Cookie, p.Path)
 }

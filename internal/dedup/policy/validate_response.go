@@ -8,38 +8,41 @@ import (
 	"strings"
 
 	"idemproxy/internal/dedup/selector"
-	"idemproxy/internal/setting"
 )
 
+// This file validates the settings that interpret a response, and those that recover the response
+// after an unknown outcome.
+
 // checkResponses validates the settings that determine which responses are recorded, and how.
-func (r *Rule) checkResponses(errs *setting.Errors) {
-	oneOf(errs, "record_response", r.RecordResponse, RecordFull, RecordStatus)
+func (v *validator) checkResponses() {
+	r := v.rule
+	oneOf(v, "record_response", r.RecordResponse, RecordFull, RecordStatus)
 	for i, c := range r.ReleaseIf {
 		at := fmt.Sprintf("release_if[%d]", i)
 		if c.pattern() != nil {
-			errs.Add(at, "can't match a pattern, because a response may repeat its client's text, and a false match executes the request again; select a value with json, xml, or header, or use error_if")
+			v.errs.Add(at, "can't match a pattern, because a response may repeat its client's text, and a false match executes the request again; select a value with json, xml, or header, or use error_if")
 			continue
 		}
-		r.checkCondition(errs, at, c)
+		v.checkCondition(at, c)
 		needsValue := c.Header == "" || strings.EqualFold(c.Header, "Grpc-Status") // a success has that header too
 		if c.Equals == "" && needsValue {
-			errs.Add(at+".equals", "is required; set the value that means that the request was not processed, such as retry_later")
+			v.errs.Add(at+".equals", "is required; set the value that means that the request was not processed, such as retry_later")
 		}
 	}
 	for i, c := range r.ErrorIf {
-		r.checkCondition(errs, fmt.Sprintf("error_if[%d]", i), c)
+		v.checkCondition(fmt.Sprintf("error_if[%d]", i), c)
 	}
 }
 
-func (r *Rule) checkCondition(errs *setting.Errors, at string, c ValueCondition) {
-	values := r.checkSelector(errs, at, selector.Selector{Header: c.Header, JSON: c.JSON, XML: c.XML})
-	errs.Require(values+countSet(c.BodyMatches, c.BodyNotMatches) == 1, at,
+func (v *validator) checkCondition(at string, c ValueCondition) {
+	values := v.checkSelector(at, selector.Selector{Header: c.Header, JSON: c.JSON, XML: c.XML})
+	v.errs.Require(values+countSet(c.BodyMatches, c.BodyNotMatches) == 1, at,
 		"set exactly one of these keys: json, xml, header, or, in error_if, body_matches or body_not_matches")
 	if c.pattern() != nil && c.Equals != "" {
-		errs.Add(at+".equals", "has no effect with a pattern; remove it")
+		v.errs.Add(at+".equals", "has no effect with a pattern; remove it")
 	}
 	if strings.EqualFold(c.Header, "Grpc-Status") && c.Equals != "" && !isGRPCError(string(c.Equals)) {
-		errs.Add(at+".equals",
+		v.errs.Add(at+".equals",
 			"must be the number of a gRPC error, from 1 to 16, such as 8 for RESOURCE_EXHAUSTED")
 	}
 }
@@ -51,34 +54,36 @@ func isGRPCError(code string) bool {
 
 const needsReconcile = `has no effect unless on_unknown_outcome is "reconcile"`
 
-func (r *Rule) checkReconcile(errs *setting.Errors) {
+func (v *validator) checkReconcile() {
+	r := v.rule
 	c := r.Reconcile
 	if r.OnUnknownOutcome != UnknownReconcile {
-		errs.Require(c == Reconcile{Status: c.Status}, "reconcile", needsReconcile)
+		v.errs.Require(c == Reconcile{Status: c.Status}, "reconcile", needsReconcile)
 		return
 	}
 	const at = "on_unknown_outcome"
 	if r.Reference == (selector.Selector{}) {
-		errs.Add(at, `"reconcile" requires a reference to look up, such as reference: {json: /payment_ref}`)
+		v.errs.Add(at, `"reconcile" requires a reference to look up, such as reference: {json: /payment_ref}`)
 	}
-	errs.Require(r.Fingerprint.Enabled, at, `"reconcile" requires fingerprints, to verify that a retry repeats the original request; remove fingerprint.enabled: false`)
-	errs.Require(slices.Equal(r.Methods, []string{"POST"}), at, `"reconcile" requires methods: [POST], because finding an item does not prove that an update or deletion ran`)
-	r.checkLookupURL(errs)
+	v.errs.Require(r.Fingerprint.Enabled, at, `"reconcile" requires fingerprints, to verify that a retry repeats the original request; remove fingerprint.enabled: false`)
+	v.errs.Require(slices.Equal(r.Methods, []string{"POST"}), at, `"reconcile" requires methods: [POST], because finding an item does not prove that an update or deletion ran`)
+	v.checkLookupURL()
 	if c.Items != "" && !isPointer(c.Items) {
-		errs.Add("reconcile.items", notAPointer)
+		v.errs.Add("reconcile.items", notAPointer)
 	}
-	errs.Require(isPointer(c.Match), "reconcile.match", "must be a JSON pointer (RFC 6901) to the field of an item that holds the reference, such as /payment_ref")
-	errs.Require(c.Status >= 200 && c.Status <= 203, "reconcile.status", "must be 200, 201, 202, or 203")
+	v.errs.Require(isPointer(c.Match), "reconcile.match", "must be a JSON pointer (RFC 6901) to the field of an item that holds the reference, such as /payment_ref")
+	v.errs.Require(c.Status >= 200 && c.Status <= 203, "reconcile.status", "must be 200, 201, 202, or 203")
 	if c.Wrap != "" && !isPointer(c.Wrap) {
-		errs.Add("reconcile.wrap", notAPointer)
+		v.errs.Add("reconcile.wrap", notAPointer)
 	}
 	if c.DoneIf != (ItemCondition{}) {
-		errs.Require(isPointer(c.DoneIf.JSON), "reconcile.done_if", "requires json, a JSON pointer (RFC 6901) into the item such as /state")
-		errs.Require(c.DoneIf.Equals != "", "reconcile.done_if.equals", "is required; set the value that means that the operation has taken effect, such as paid")
+		v.errs.Require(isPointer(c.DoneIf.JSON), "reconcile.done_if", "requires json, a JSON pointer (RFC 6901) into the item such as /state")
+		v.errs.Require(c.DoneIf.Equals != "", "reconcile.done_if.equals", "is required; set the value that means that the operation has taken effect, such as paid")
 	}
 }
 
-func (r *Rule) checkLookupURL(errs *setting.Errors) {
+func (v *validator) checkLookupURL() {
+	r := v.rule
 	const at = "reconcile.url"
 	template := r.Reconcile.URL
 	sample := placeholder.ReplaceAllString(template, "x")
@@ -86,29 +91,30 @@ func (r *Rule) checkLookupURL(errs *setting.Errors) {
 	isPath := strings.HasPrefix(sample, "/") && !strings.HasPrefix(sample, "//")
 	isEncoded := err == nil && !strings.ContainsFunc(sample, notPrintable) && !strings.ContainsAny(sample, `{}#\`)
 	if !isPath || !isEncoded {
-		errs.Add(at, "must be a URL-encoded path and query on the upstream, without scheme or host, such as /payments?ref={reference}")
+		v.errs.Add(at, "must be a URL-encoded path and query on the upstream, without scheme or host, such as /payments?ref={reference}")
 		return
 	}
-	errs.Require(strings.Contains(template, "{reference}"), at, "must contain {reference}, such as /payments?ref={reference}")
+	v.errs.Require(strings.Contains(template, "{reference}"), at, "must contain {reference}, such as /payments?ref={reference}")
 	for _, m := range placeholder.FindAllStringSubmatch(template, -1) {
 		name := m[1]
 		switch {
 		case name == "reference":
 		case !r.hasWildcard(name):
-			errs.Add(at, "contains {%s}, which is neither {reference} nor one of the route's wildcards", name)
+			v.errs.Add(at, "contains {%s}, which is neither {reference} nor one of the route's wildcards", name)
 		case !slices.Contains(r.Fingerprint.Parts, PartPath):
-			errs.Add(at, `contains the wildcard {%s}, so fingerprint.parts must include "path"`, name)
+			v.errs.Add(at, `contains the wildcard {%s}, so fingerprint.parts must include "path"`, name)
 		}
 	}
 }
 
-func (r *Rule) checkResend(errs *setting.Errors) {
+func (v *validator) checkResend() {
+	r := v.rule
 	if r.OnUnknownOutcome != UnknownResend {
 		return
 	}
 	const at = "on_unknown_outcome"
-	errs.Require(r.Fingerprint.Enabled, at, `"resend" requires fingerprints, to verify that a retry repeats the original request; remove fingerprint.enabled: false`)
+	v.errs.Require(r.Fingerprint.Enabled, at, `"resend" requires fingerprints, to verify that a retry repeats the original request; remove fingerprint.enabled: false`)
 	if r.keyedByFingerprint() {
-		errs.Add(at, `"resend" cannot be used with keys from a fingerprint, because the service would never execute a deliberate repeat; take the key from a header or another selector`)
+		v.errs.Add(at, `"resend" cannot be used with keys from a fingerprint, because the service would never execute a deliberate repeat; take the key from a header or another selector`)
 	}
 }
