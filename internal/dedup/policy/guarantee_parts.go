@@ -7,31 +7,35 @@ import (
 	"idemproxy/internal/setting"
 )
 
+// This file supplies the nouns of a Guarantee: the names of a request's parts, such as "X-Account"
+// or "body", and the lifetime of a key.
+
 // window returns how long a key from a fingerprint lasts, such as "30s". The rule must have such
 // keys.
-func (r *Rule) window() string {
-	i := slices.IndexFunc(r.KeyFrom, func(s KeySource) bool { return s.Fingerprint != 0 })
-	return setting.FormatDuration(r.KeyFrom[i].Fingerprint)
+func (rep *reporter) window() string {
+	i := slices.IndexFunc(rep.rule.KeyFrom, func(s KeySource) bool { return s.Fingerprint != 0 })
+	return setting.FormatDuration(rep.rule.KeyFrom[i].Fingerprint)
 }
 
-func (r *Rule) lifetime() string {
-	if r.onlyFingerprintKeys() {
-		return r.window()
+// lifetime returns how long a completed operation is deduplicated, such as "24h".
+func (rep *reporter) lifetime() string {
+	if rep.rule.onlyFingerprintKeys() {
+		return rep.window()
 	}
-	return setting.FormatDuration(r.TTL)
+	return setting.FormatDuration(rep.rule.TTL)
 }
 
-func (r *Rule) keyName() string {
-	if r.onlyFingerprintKeys() {
+func (rep *reporter) keyName() string {
+	if rep.rule.onlyFingerprintKeys() {
 		return "identical request"
 	}
 	return "key"
 }
 
 // keyParts names the values from which a key can come, other than a fingerprint.
-func (r *Rule) keyParts() []string {
-	parts := slices.Clone([]string(r.HeaderName))
-	for _, source := range r.KeyFrom {
+func (rep *reporter) keyParts() []string {
+	parts := slices.Clone([]string(rep.rule.HeaderName))
+	for _, source := range rep.rule.KeyFrom {
 		parts = append(parts, shortLabel(source.Selector))
 		for _, part := range source.All {
 			parts = append(parts, shortLabel(part.Selector))
@@ -41,7 +45,8 @@ func (r *Rule) keyParts() []string {
 }
 
 // identityParts names the values that identify the tenant and the client.
-func (r *Rule) identityParts() []string {
+func (rep *reporter) identityParts() []string {
+	r := rep.rule
 	var from []string
 	for _, s := range r.Identity.From {
 		from = append(from, shortLabel(s))
@@ -51,36 +56,37 @@ func (r *Rule) identityParts() []string {
 	}
 	parts := slices.Concat([]string{r.TenantHeader}, r.IdentityHeaders(), from)
 	if r.Identity.JWT.Claim != "" {
-		parts = append(parts, r.tokenPart())
+		parts = append(parts, rep.tokenPart())
 	}
 	return distinct(parts)
 }
 
 // scopeParts names the values that, besides the key, make two requests different operations.
-func (r *Rule) scopeParts() []string {
-	if r.scopesByPath() {
-		return append(r.identityParts(), "path")
+func (rep *reporter) scopeParts() []string {
+	if rep.rule.scopesByPath() {
+		return append(rep.identityParts(), "path")
 	}
-	return r.identityParts()
+	return rep.identityParts()
 }
 
 // unverifiedParts names the tenant and identity values that the proxy trusts without verification.
 // A client that sends another client's values gets access to that client's keys. The result is
 // empty if a verified token is required, because forged values then reach only the keys of the
 // token's own subject.
-func (r *Rule) unverifiedParts() []string {
-	if r.Identity.JWT.Claim != "" && r.alwaysIdentifies() {
+func (rep *reporter) unverifiedParts() []string {
+	if rep.rule.Identity.JWT.Claim != "" && rep.rule.alwaysIdentifies() {
 		return nil
 	}
-	return slices.DeleteFunc(r.identityParts(), func(name string) bool {
-		return strings.EqualFold(name, "Host") || name == r.tokenPart()
+	return slices.DeleteFunc(rep.identityParts(), func(name string) bool {
+		return strings.EqualFold(name, "Host") || name == rep.tokenPart()
 	})
 }
 
-func (r *Rule) tokenPart() string { return "token claim " + r.Identity.JWT.Claim }
+func (rep *reporter) tokenPart() string { return "token claim " + rep.rule.Identity.JWT.Claim }
 
 // comparedParts names the parts of a request that its fingerprint covers.
-func (r *Rule) comparedParts() []string {
+func (rep *reporter) comparedParts() []string {
+	r := rep.rule
 	var parts []string
 	for _, p := range r.Fingerprint.Parts {
 		parts = append(parts, string(p))
@@ -101,7 +107,8 @@ func (r *Rule) comparedParts() []string {
 
 // ignoredParts names the parts in which a request can differ from the first and still get its
 // response.
-func (r *Rule) ignoredParts() []string {
+func (rep *reporter) ignoredParts() []string {
+	r := rep.rule
 	ignores := func(p Part) bool { return !r.comparesFingerprints() || !slices.Contains(r.Fingerprint.Parts, p) }
 	var parts clauses
 	parts.add(ignores(PartMethod) && len(r.Methods) > 1, "method")
@@ -113,23 +120,25 @@ func (r *Rule) ignoredParts() []string {
 }
 
 // credentialParts names the headers that a retry must repeat to get a replay or to be resent.
-func (r *Rule) credentialParts() []string {
-	return slices.DeleteFunc(slices.Clone(r.ReplayScopeHeaders), func(name string) bool {
-		isVerified := r.Identity.JWT.Claim != "" && strings.EqualFold(name, "Authorization")
-		return isVerified || hasName(r.identityParts(), name)
+func (rep *reporter) credentialParts() []string {
+	return slices.DeleteFunc(slices.Clone(rep.rule.ReplayScopeHeaders), func(name string) bool {
+		isVerified := rep.rule.Identity.JWT.Claim != "" && strings.EqualFold(name, "Authorization")
+		return isVerified || hasName(rep.identityParts(), name)
 	})
 }
 
 // senderParts names the values that a retry must repeat if its key is not random.
-func (r *Rule) senderParts() []string {
+func (rep *reporter) senderParts() []string {
+	r := rep.rule
 	var c clauses
 	c.add(r.Host == "" && !r.TenantIsHost() && !r.DeclaresSharing(), "host")
 	c.add(r.Identity.JWT.Claim != "" && r.Identity.JWT.Audience == "", "token audience")
-	c.add(r.comparesLogins(), "login")
+	c.add(rep.comparesLogins(), "login")
 	return c
 }
 
 // comparesLogins reports whether a Sender can include headers or cookies.
-func (r *Rule) comparesLogins() bool {
+func (rep *reporter) comparesLogins() bool {
+	r := rep.rule
 	return !r.alwaysIdentifies() && !r.onlyFingerprintKeys() && len(r.ReplayScopeHeaders) > 0
 }
