@@ -35,17 +35,18 @@ func (r *Rule) alwaysIdentifies() bool {
 // A rule that configures none of these treats all requests as coming from one client. Validation
 // requires record_response: status for such a rule, so that no client receives another's response
 // body.
-func (r *Rule) knowsClient(scope Scope, header Header) bool {
+func (d derivation) knowsClient() bool {
+	r := d.rule
 	if r.isAnonymous() {
 		return r.RecordResponse == RecordStatus
 	}
 	given := func(values []string) bool {
 		return slices.ContainsFunc(values, func(v string) bool { return v != "" })
 	}
-	return scope.hasPrincipal() ||
-		slices.ContainsFunc(r.clientHeaders(), func(name string) bool { return given(header.Values(name)) }) ||
+	return d.scope.hasPrincipal() ||
+		slices.ContainsFunc(r.clientHeaders(), func(name string) bool { return given(d.req.Header.Values(name)) }) ||
 		slices.ContainsFunc(r.Fingerprint.Cookies, func(name string) bool {
-			return given(selector.Cookies(header, name))
+			return given(selector.Cookies(d.req.Header, name))
 		})
 }
 
