@@ -11,7 +11,8 @@ import (
 // that a retry would be executed again. It returns none if the next rule has a new version, which
 // is meant to discard the keys.
 func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
-	if r.hasNewVersion(next) {
+	c := ruleChange{old: r, next: next}
+	if c.hasNewVersion() {
 		return nil
 	}
 	sources := slices.DeleteFunc(slices.Clone(r.KeyFrom), func(s KeySource) bool { return s.Pass })
@@ -25,7 +26,7 @@ func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
 		changed bool
 	}{
 		{"version", r.Version != next.Version},
-		{"header_name", r.changesKeyHeaders(next)},
+		{"header_name", c.changesKeyHeaders()},
 		{"tenant_header", r.TenantHeader != next.TenantHeader},
 		{"identity_header", otherHeaders && r.IdentityHeader != next.IdentityHeader},
 		{"identity.headers", otherHeaders && !slices.Equal(r.Identity.Headers, next.Identity.Headers)},
@@ -48,12 +49,15 @@ func (r *Rule) ChangesKeys(next *Rule) (settings []string) {
 	return settings
 }
 
-// hasNewVersion reports whether the next rule deliberately changes the version of r's requests. If
-// next is a different route and has no version, the operator probably forgot to copy the setting,
-// so the change does not count as deliberate.
-func (r *Rule) hasNewVersion(next *Rule) bool {
-	deliberate := next.Version != "" || r.isSameRoute(next)
-	return r.Version != next.Version && deliberate
+// A ruleChange is a rule, and the rule that handles its requests after a reload or a restart.
+type ruleChange struct{ old, next *Rule }
+
+// hasNewVersion reports whether the next rule deliberately changes the version of the old rule's
+// requests. If next is a different route and has no version, the operator probably forgot to copy
+// the setting, so the change does not count as deliberate.
+func (c ruleChange) hasNewVersion() bool {
+	deliberate := c.next.Version != "" || c.isSameRoute()
+	return c.old.Version != c.next.Version && deliberate
 }
 
 // CanPassKeysTo reports whether copying r's key settings to the next rule would preserve r's key
@@ -68,19 +72,19 @@ func (r *Rule) CanPassKeysTo(next *Rule) bool {
 // changesKeyHeaders reports whether the next rule's header_name may make a retry take its key from
 // a different place, or have no key. Removing a header is safe only if none is added and requests
 // without a key are rejected.
-func (r *Rule) changesKeyHeaders(next *Rule) bool {
+func (c ruleChange) changesKeyHeaders() bool {
 	// lacks reports whether rule b accepts a key header that rule a does not.
 	lacks := func(a, b *Rule) bool {
 		return slices.ContainsFunc(b.HeaderName, func(name string) bool { return !hasName(a.HeaderName, name) })
 	}
-	removed, added := lacks(next, r), lacks(r, next)
+	removed, added := lacks(c.next, c.old), lacks(c.old, c.next)
 	switch {
 	case removed && added:
 		return true
 	case removed:
-		return next.MissingHeader != MissingReject
+		return c.next.MissingHeader != MissingReject
 	default:
-		return added && len(r.KeyFrom) > 0
+		return added && len(c.old.KeyFrom) > 0
 	}
 }
 
@@ -120,14 +124,15 @@ func (r *Rule) pathScopeShape() (shape string) {
 	return shape
 }
 
-// isSameRoute reports whether next is r's successor: it has the same name, or it was renamed and
-// has the same matching conditions.
-func (r *Rule) isSameRoute(next *Rule) bool {
-	if r.Name == next.Name {
+// isSameRoute reports whether the next rule is the old rule's successor: it has the same name, or
+// it was renamed and has the same matching conditions.
+func (c ruleChange) isSameRoute() bool {
+	old, next := c.old, c.next
+	if old.Name == next.Name {
 		return true
 	}
-	sameEndpoint := r.Host == next.Host && r.Path == next.Path && slices.Equal(r.Methods, next.Methods)
-	return sameEndpoint && maps.Equal(r.Query, next.Query) && maps.Equal(r.Headers, next.Headers)
+	sameEndpoint := old.Host == next.Host && old.Path == next.Path && slices.Equal(old.Methods, next.Methods)
+	return sameEndpoint && maps.Equal(old.Query, next.Query) && maps.Equal(old.Headers, next.Headers)
 }
 
 // sameSource compares two key sources, ignoring the length of a fingerprint window.
@@ -141,7 +146,7 @@ func sameSource(a, b KeySource) bool {
 // a different ID are reported by ChangesKeys instead.
 func (r *Rule) BreaksReplay(next *Rule) string {
 	switch {
-	case r.hasNewVersion(next):
+	case ruleChange{old: r, next: next}.hasNewVersion():
 		// the new version uses different IDs, so the old record is never read
 		return ""
 	case len(next.ReplayScopeHeaders) > 0 &&

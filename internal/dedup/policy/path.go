@@ -6,20 +6,22 @@ import (
 	"strings"
 )
 
-// isSubtree reports whether the rule's path matches paths of any depth.
-func (r *Rule) isSubtree() bool {
-	return strings.HasSuffix(r.Path, "/") || strings.HasSuffix(r.Path, "...}")
+// The functions in this file examine a path pattern, which is the value of Rule.Path.
+
+// isSubtree reports whether a pattern matches paths of any depth.
+func isSubtree(pattern string) bool {
+	return strings.HasSuffix(pattern, "/") || strings.HasSuffix(pattern, "...}")
 }
 
-// hasWildcard reports whether the rule's path has a wildcard with the given name.
-func (r *Rule) hasWildcard(name string) bool {
-	return strings.Contains(r.Path, "/{"+name+"}") || strings.Contains(r.Path, "/{"+name+"...}")
+// hasWildcard reports whether a pattern has a wildcard with the given name.
+func hasWildcard(pattern, name string) bool {
+	return strings.Contains(pattern, "/{"+name+"}") || strings.Contains(pattern, "/{"+name+"...}")
 }
 
-// pathSegments returns the segments of the rule's path, without a final wildcard that can match
+// pathSegments returns the segments of a pattern, without a final wildcard that can match
 // nothing.
-func (r *Rule) pathSegments() []string {
-	return slices.DeleteFunc(strings.Split(r.Path, "/"), func(s string) bool {
+func pathSegments(pattern string) []string {
+	return slices.DeleteFunc(strings.Split(pattern, "/"), func(s string) bool {
 		return s == "" || s == "{$}" || strings.HasSuffix(s, "...}")
 	})
 }

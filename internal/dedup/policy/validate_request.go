@@ -278,7 +278,7 @@ func (v *validator) checkSelector(at string, p selector.Selector) int {
 	if p.Cookie == "*" || strings.Contains(strings.TrimSuffix(p.Cookie, "*"), "*") {
 		v.errs.Add(at+".cookie", "allows the wildcard \"*\" only after a prefix, as in wordpress_logged_in_*")
 	}
-	if p.Path != "" && !v.rule.hasWildcard(p.Path) {
+	if p.Path != "" && !hasWildcard(v.rule.Path, p.Path) {
 		v.errs.Add(at+".path", "must be the name of one of the route's wildcards, such as id for /orders/{id}/pay")
 	}
 	return countSet(p.Header, p.JSON, p.XML, p.Query, p.Form, p.Cookie, p.Path)

@@ -99,7 +99,7 @@ func (v *validator) checkLookupURL() {
 		name := m[1]
 		switch {
 		case name == "reference":
-		case !r.hasWildcard(name):
+		case !hasWildcard(r.Path, name):
 			v.errs.Add(at, "contains {%s}, which is neither {reference} nor one of the route's wildcards", name)
 		case !slices.Contains(r.Fingerprint.Parts, PartPath):
 			v.errs.Add(at, `contains the wildcard {%s}, so fingerprint.parts must include "path"`, name)
