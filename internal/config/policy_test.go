@@ -49,7 +49,7 @@ func TestPolicies(t *testing.T) {
 			for _, r := range []*policy.Rule{original, reloaded} {
 				released := slices.DeleteFunc([]int{400, 429, 500, 502}, func(status int) bool { return !r.Releases(status) })
 				g := r.Guarantee(nil)
-				_, exception, _ := strings.Cut(g.Terms, ", but ")
+				_, exception, _ := strings.Cut(g.Qualifier, ", but ")
 				if !slices.Equal(released, c.released) || g.Level != c.level || exception != c.exception {
 					t.Errorf("got %v, %q, %q; want %v, %q, %q", released, g.Level, exception, c.released, c.level, c.exception)
 				}
