@@ -35,12 +35,12 @@ func (f *failOpen) peek() dedup.Decision {
 
 func (f *failOpen) claim() dedup.Decision {
 	ctx := context.Background()
-	usual, failing := f.closed.waits.ClaimsFail()
+	expected, failing := f.closed.waits.ClaimsFail()
 	if failing && f.hasWaited && !f.keyInUse {
 		// The request must not spend its turn on a timeout. It still has to try, because the store
 		// may just have recovered.
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, usual)
+		ctx, cancel = context.WithTimeout(ctx, expected)
 		defer cancel()
 	}
 	d := f.closed.claimWithin(ctx)
