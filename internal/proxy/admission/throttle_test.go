@@ -149,7 +149,7 @@ func TestWhatEndsSharing(t *testing.T) {
 
 func TestRetriesAreNotSharedSoonAfterSuccess(t *testing.T) {
 	run(t, func(*fixture) {
-		var b retryBudget
+		var b retryThrottle
 		b.record(true)
 		for range 10 * maxFailedRetries {
 			if !b.allow() {

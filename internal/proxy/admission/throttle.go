@@ -17,10 +17,10 @@ const (
 	sharedRetryInterval = 100 * time.Millisecond
 )
 
-// A retryBudget keeps the load on a failing shard from growing with the number of requests that
+// A retryThrottle keeps the load on a failing shard from growing with the number of requests that
 // wait for it. While retries keep failing, it allows one per sharedRetryInterval. It doesn't apply
 // to a request's first attempt.
-type retryBudget struct {
+type retryThrottle struct {
 	mu          sync.Mutex
 	failures    int       // in a row
 	allowedAt   time.Time // of the latest retry
@@ -28,24 +28,24 @@ type retryBudget struct {
 }
 
 // allow reports whether a request may retry now.
-func (b *retryBudget) allow() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	isShared := b.failures >= maxFailedRetries && time.Since(b.succeededAt) >= minFailingTime
-	if isShared && time.Since(b.allowedAt) < sharedRetryInterval {
+func (t *retryThrottle) allow() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	isShared := t.failures >= maxFailedRetries && time.Since(t.succeededAt) >= minFailingTime
+	if isShared && time.Since(t.allowedAt) < sharedRetryInterval {
 		return false
 	}
-	b.allowedAt = time.Now()
+	t.allowedAt = time.Now()
 	return true
 }
 
-// record counts a retry that has failed, or resets the budget after one that has succeeded.
-func (b *retryBudget) record(succeeded bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.failures++
+// record counts a retry that has failed, or resets the throttle after one that has succeeded.
+func (t *retryThrottle) record(succeeded bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.failures++
 	if succeeded {
-		b.failures = 0
-		b.succeededAt = time.Now()
+		t.failures = 0
+		t.succeededAt = time.Now()
 	}
 }
