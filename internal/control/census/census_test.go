@@ -253,7 +253,7 @@ func TestErrorPagesAreReadOnce(t *testing.T) {
 		put(4, dedup.Record{Route: "pay", Status: 402, Body: page})
 
 		var latest atomic.Pointer[Summary]
-		go Census{Subject: ServerErrors, Keys: s, Coordination: s.Store, Report: func(s Summary) { latest.Store(&s) }}.Run(t.Context())
+		go Census{Category: ServerErrors, Keys: s, Coordination: s.Store, Report: func(s Summary) { latest.Store(&s) }}.Run(t.Context())
 		want := func(keys int, gets int64) {
 			t.Helper()
 			synctest.Sleep(time.Minute)
@@ -280,7 +280,7 @@ func TestSlowCountOfErrorsDelaysNoUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, since := newStore(t, 1).Store, time.Now()
 		var counted atomic.Bool
-		go Census{Subject: ServerErrors, Keys: &longScanStore{s}, Coordination: s, Report: func(Summary) { counted.Store(true) }}.Run(t.Context())
+		go Census{Category: ServerErrors, Keys: &longScanStore{s}, Coordination: s, Report: func(Summary) { counted.Store(true) }}.Run(t.Context())
 		synctest.Sleep(time.Minute)
 		inst := start(t, s)
 		synctest.Sleep(time.Second)
@@ -305,7 +305,7 @@ func TestErrorPagesInDistantStoreAreCountedWithinAMinute(t *testing.T) {
 		}
 
 		var latest atomic.Pointer[Summary]
-		go Census{Subject: ServerErrors, Keys: s, Coordination: s.Store, Report: func(s Summary) { latest.Store(&s) }}.Run(t.Context())
+		go Census{Category: ServerErrors, Keys: s, Coordination: s.Store, Report: func(s Summary) { latest.Store(&s) }}.Run(t.Context())
 		synctest.Sleep(time.Minute)
 		if got := latest.Load(); got == nil || got.Routes["pay"].Keys != keys {
 			t.Errorf("got summary %+v, want %d errors", got, keys)
