@@ -4,6 +4,9 @@
 // Nothing else writes to that entry, so a conflict means that the store came back empty or older.
 // Unlike a shared marker, it cannot be recreated or advanced by another instance, which would hide
 // the loss. An instance that finds a loss adds it to the shared Incident.
+//
+// With wait_replicas, a lone instance misses a loss that occurs before a replica has confirmed any
+// of its writes.
 package marker
 
 import (
