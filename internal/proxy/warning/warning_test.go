@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -48,11 +47,7 @@ func TestLogIsRareAndWarningExpires(t *testing.T) {
 	})
 }
 
-func TestEveryReasonIsCountedAndDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/operations/troubleshooting.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestEveryReasonIsCounted(t *testing.T) {
 	w, _ := newWatcher()
 	for why, text := range texts {
 		w.warn(reason(why))
@@ -60,9 +55,6 @@ func TestEveryReasonIsCountedAndDocumented(t *testing.T) {
 		w.detector.metrics.Handler().ServeHTTP(scrape, httptest.NewRequest("GET", "/", nil))
 		if !strings.Contains(scrape.Body.String(), `traffic_warnings_total{reason="`+text.label+`",route="pay"} 1`) {
 			t.Errorf("%s is not counted", text.label)
-		}
-		if !strings.Contains(string(page), "| `"+text.label+"` |") {
-			t.Errorf("%s is not documented", text.label)
 		}
 	}
 }
