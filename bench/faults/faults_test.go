@@ -236,6 +236,24 @@ func TestReportFailsAndKeepsPages(t *testing.T) {
 	}
 }
 
+func TestTablesShowAtMostOnce(t *testing.T) {
+	f := fault{title: "Crash", inReadme: true}
+	crash := &table{library: stripeGo, faults: []fault{f}, results: [][]result{{
+		{fault: f, subject: direct, operations: 9, duplicated: 4},
+		{fault: f, subject: holding, failed: 3, inFlight: 3, unrecovered: 2, committed: 1},
+		{fault: f, subject: releasing, failed: 5},
+	}}}
+
+	want := header("Fault", "No proxy", "idemproxy") + "| Crash | 4 / 0 | 0 / 3 |\n"
+	if got := crash.excerpt(); !strings.HasPrefix(got, "Ran twice / gave up, out of 9 ") || !strings.HasSuffix(got, want) {
+		t.Errorf("got the README's table\n%s\nwant its caption and\n%s", got, want)
+	}
+	want = "--- |\n| stripe-go | Crash | 3 | 3 | 2 | 1 | met |\n"
+	if got := failures([]*table{crash}); !strings.HasSuffix(got, want) {
+		t.Errorf("got the failures\n%s\nwant only the row of at most once", got)
+	}
+}
+
 func TestQuietSiteLossLimit(t *testing.T) {
 	for _, test := range []struct {
 		remedy string

@@ -36,7 +36,7 @@ func report(tables []*table, o options) error {
 		}
 		text += "\n" + t.counts(func(fault) bool { return true }, t.subjects...)
 	}
-	text += "\nThe operations that failed behind idemproxy:\n\n" + failures(tables)
+	text += "\nThe operations whose client gave up behind idemproxy, with at most once:\n\n" + failures(tables)
 	fmt.Print("\n" + text)
 
 	if err := errors.Join(errs...); err != nil || !o.write {
@@ -52,8 +52,14 @@ func report(tables []*table, o options) error {
 	return errors.Join(
 		replace(details, text),
 		replace(guarantees, strings.Join(forUsers, "\n")),
-		replace(readme, tables[0].counts(func(f fault) bool { return f.inReadme }, direct, holding)),
+		replace(readme, tables[0].excerpt()),
 	)
+}
+
+// excerpt formats the README's rows. They show only the default policy, under the program's name.
+func (t *table) excerpt() string {
+	text := t.counts(func(f fault) bool { return f.inReadme }, direct, holding)
+	return strings.Replace(text, holding.title, "idemproxy", 1)
 }
 
 // firstWord returns the first word of a command's output.
@@ -65,14 +71,15 @@ func firstWord(program string, args ...string) string {
 	return "unknown"
 }
 
-// counts formats the duplicated and failed operations of the selected faults and subjects.
+// counts formats how many operations ran twice, and on how many the client gave up, for the
+// selected faults and subjects.
 func (t *table) counts(selected func(fault) bool, subjects ...subject) string {
 	titles := []string{"Fault"}
 	for _, s := range subjects {
 		titles = append(titles, s.title)
 	}
 	var text strings.Builder
-	fmt.Fprintf(&text, "Duplicated / failed operations out of %d, at %s, with %v and its default retries:\n\n",
+	fmt.Fprintf(&text, "Ran twice / gave up, out of %d operations at %s, with %v and its default retries:\n\n",
 		t.results[0][0].operations, t.faults[0].schedule(t.library).rate(), t.library)
 	text.WriteString(header(titles...))
 	for i, f := range t.faults {
@@ -90,17 +97,17 @@ func (t *table) counts(selected func(fault) bool, subjects ...subject) string {
 	return text.String()
 }
 
-// failures formats each cell in which idemproxy failed an operation, and compares it
-// with the target.
+// failures formats each cell of at most once in which a client gave up, and compares it with the
+// target. The other policies leave no work for an operator.
 func failures(tables []*table) string {
 	var text strings.Builder
-	text.WriteString(header("Library", "Fault", "Policy", "Failed", "In flight", "Failed again later", "Of those, committed", "Target"))
+	text.WriteString(header("Library", "Fault", "Gave up", "In flight", "Still unresolved", "Of those, committed", "Target"))
 	for _, t := range tables {
 		for _, results := range t.results {
 			for _, r := range results {
-				if r.subject.proxy == idemproxy && r.failed > 0 {
-					fmt.Fprintf(&text, "| %s | %s | %s | %d | %d | %d | %d | %s |\n",
-						t.library.name, r.fault.title, r.subject.title, r.failed, r.inFlight, r.unrecovered, r.committed, r.verdict(results[0]))
+				if r.subject == holding && r.failed > 0 {
+					fmt.Fprintf(&text, "| %s | %s | %d | %d | %d | %d | %s |\n",
+						t.library.name, r.fault.title, r.failed, r.inFlight, r.unrecovered, r.committed, r.verdict(results[0]))
 				}
 			}
 		}

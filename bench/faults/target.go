@@ -18,7 +18,8 @@ type position struct {
 // These limits are allowances, taken from measurements. Each comment gives the cause of the misses,
 // but the number doesn't follow from that cause.
 const (
-	// The service rejects a few requests before the proxy has learned its capacity.
+	// The service rejects a few requests before the proxy has learned its capacity. A saturated
+	// machine loses more, so measure this row on an idle one.
 	rejectedInSpike = 6
 	// A resend doesn't wait for the learned limit, and stripe-go gives up after three rejections.
 	resentInSpike = 2
@@ -27,10 +28,12 @@ const (
 	sentBeforeStart = 3
 	// A 500 makes no key wait, so the next key can arrive before its probe has failed.
 	sentDuringProbe = 1
-	// Where the proxy only passes errors on, stripe-go's random delay decides which operations
-	// outlast the outage.
+	// Where the proxy only passes errors on, stripe-go's random delay of up to 250 ms decides which
+	// operations outlast the outage. At least once and exactly once never wait for a streak of
+	// 500s, and a 502 that releases its key starts no probe of /.
 	decidedByJitter = 5
-	// stripe-go can give up before a killed proxy has started again.
+	// stripe-go can give up after 1.25 seconds, before a killed proxy has started again. systemd
+	// waits for one second, and the proxy then needs time to start.
 	outlastedByRestart = 2
 )
 
@@ -39,7 +42,8 @@ const (
 	// Three 500s make a streak. Before the database is back, two trials can fail, each beside a key
 	// that has just arrived.
 	sentInStreak = 3 + 2*2
-	// On a quiet site, only an outage's last operation can outlast it by retrying.
+	// On a quiet site, only an outage's last operation can outlast it by retrying. At most once
+	// replays its 500, and with the other policies, the library's random delay decides.
 	lastOfQuietOutage = 1
 
 	// lossLimit applies to the operations that fail permanently although they were not in flight,
@@ -62,8 +66,9 @@ func (f fault) lossLimit() int {
 	}
 }
 
-// knownMisses holds the cells that may miss the target, and their limits. The section "Known
-// misses" of README.md in this directory must explain each entry.
+// knownMisses holds the cells that may miss the target, and their limits. The comment on
+// each limit must give the cause. With stripe-go's misses under at least once or exactly once, and
+// after a killed proxy, a later retry succeeds.
 var knownMisses = map[position]int{
 	{azcore, "Traffic spike", holding}:                         rejectedInSpike,
 	{stripeGo, "Traffic spike", holding}:                       rejectedInSpike,
