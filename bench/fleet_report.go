@@ -7,11 +7,11 @@ import (
 )
 
 // fleetSections returns the names of the sections that the fleet generates, in order.
-func fleetSections() []string { return []string{"fleet", "index", "fleet estimate"} }
+func fleetSections() []string { return []string{"fleet", "index"} }
 
 // publish prints the fleet's results and, with -write, updates their tables.
 func (f *fleet) publish() error {
-	for i, text := range []string{f.resultTable(), f.indexTable(), f.estimateTable()} {
+	for i, text := range []string{f.resultTable(), f.indexTable()} {
 		fmt.Print("\n" + text)
 		if f.write {
 			if err := replace(details, fleetSections()[i], text); err != nil {
@@ -52,27 +52,4 @@ func (f *fleet) indexTable() string {
 	t.add("CPU time per request with a new key", formatDuration(r.indexedWrite.cpu), formatDuration(r.plainWrite.cpu))
 	t.add("Bytes in the append-only file per request with a new key", formatCount(r.indexedWrite.aof), formatCount(r.plainWrite.aof))
 	return t.format("Cost in Redis", "With the index", "Without the index")
-}
-
-// estimateTable scales the results linearly.
-func (f *fleet) estimateTable() string {
-	const instances, keys = 1000, 100 * million
-	const scanDutyCycle = 0.05 // of the background scan for unresolved keys
-	r := &f.redis
-	scan := r.plainList.cpu * keys / float64(f.records)
-	var t table
-	t.add("Durable writes of the idle instances", formatCount(instances*r.idle.writes)+"/s")
-	t.add("Redis CPU for the idle instances", fmt.Sprintf("%.2f cores", instances*r.idle.cpu))
-	t.add("Redis connections of the idle instances", formatCount(instances*r.connections))
-	for _, o := range f.outages {
-		t.add(o.title(), fmt.Sprintf("%s dials/s, %s commands/s, %s connections",
-			formatCount(instances*o.dials), formatCount(instances*o.commands), formatCount(instances*o.connections)))
-	}
-	t.add("PostgreSQL connections of the idle instances", formatCount(instances*f.postgres.idle/float64(f.onPostgres)))
-	t.add("PostgreSQL connections after a stall, if all instances are busy", "at least "+formatCount(instances*f.postgres.peak/float64(f.loaded)))
-	t.add(fmt.Sprintf("Redis CPU to list %d unknown outcomes with the index", crashedKeys), formatDuration(r.indexedList.cpu))
-	t.add("Redis CPU to list them without the index", fmt.Sprintf("%.0f minutes", scan/60))
-	t.add("Time from a crash to `idemproxy_unresolved_keys` with the index", fmt.Sprintf("%.0f s", r.detection.Seconds()))
-	t.add("Time for one background scan without the index", fmt.Sprintf("at least %.0f hours", scan/scanDutyCycle/3600))
-	return t.format(fmt.Sprintf("%s instances and %s keys", formatCount(instances), formatCount(keys)), "Estimate")
 }
