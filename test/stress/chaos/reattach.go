@@ -19,7 +19,9 @@ func (c *clients) retryImmediately(timedOut attempt, rng *rand.Rand) attempt {
 // retry could find the record without waiting.
 const reattachMargin = 500 * time.Millisecond
 
-// reattaching counts the immediate retries of requests that were still running.
+// reattaching counts the immediate retries of requests that were still running. The checker needs
+// no special rule for them: each one must get a response that any other duplicate could get, and
+// must not cause a second execution.
 type reattaching struct {
 	retries    int
 	disturbed  int // overlapped a fault, and are not counted below
@@ -64,8 +66,9 @@ func (r *reattaching) String() string {
 }
 
 // reattachErr fails a long run in which no retry reattached. It sets no ratio, because that would
-// measure the machine: if it is overloaded, many disconnects are stored too late, and many waits
-// outlast in_flight_wait.
+// measure the machine: if it is overloaded, the store takes longer than the proxy's 50 ms to note
+// many disconnects, and many waits outlast in_flight_wait. The end-to-end tests check each case
+// instead. Resending routes are exempt, because their slow requests often outlast in_flight_wait.
 func (v *result) reattachErr() error {
 	// on an overloaded machine, as few as one key in 2,000 has such a retry
 	const enoughKeys = 20_000

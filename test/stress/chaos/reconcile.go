@@ -8,7 +8,8 @@ import (
 
 // checkReconciling is the variant of history.check for a key on a reconciling route. Its record may
 // differ from the original response. A key that no lookup can find remains unknown, which is not an
-// anomaly.
+// anomaly. Porcupine does not check these keys. They are contradictory if a retry is rejected as in
+// progress or unknown after a response was recorded.
 func (h *history) checkReconciling() (found [anomalyCount]bool) {
 	// Forwarding after an unknown outcome counts even if the first request happened not to run.
 	found[executedTwice] = len(h.executions) > 1 || h.forwardedAfterUnknown()

@@ -103,7 +103,8 @@ func roles(servers []*server) (master, replica, sentinel *server) {
 }
 
 // failoverFaults returns the faults that apply only to a Sentinel deployment. Other faults cause
-// failovers too, but rarely ones that lose writes.
+// failovers too, but rarely ones that lose writes. A key would stay unresolved if the replica had
+// received its claim, but not its release or rollback, so the proxy waits for those writes too.
 func (r *run) failoverFaults() []fault {
 	if !strings.Contains(r.section, "master_name") {
 		return nil

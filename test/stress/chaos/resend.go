@@ -132,6 +132,13 @@ func (h *history) overtookStall() bool {
 
 // An evidenceLog tells from the clients' attempts when an instance may have lacked the evidence
 // that a route's service deduplicates. A running instance never forgets its evidence.
+//
+// In redis-evicts-resend, the "store full" fault evicts everything, including the evidence, and in
+// redis-forgets-resend, a restart of Redis forgets it. Running instances with traffic restore it
+// within about a second of the store's recovery. An instance that first serves the route in
+// between treats its first keys as a hold route would. If that instance crashes, those keys are
+// unresolved, and their clients are told not to retry.
+// TestNewInstanceHoldsUntilLostEvidenceIsRestored reproduces that.
 type evidenceLog struct {
 	events       []event
 	storeForgets bool
@@ -175,6 +182,11 @@ func (l evidenceLog) mayHaveClaimedWithout(route inFlight, a attempt) bool {
 }
 
 // A resending counts the keys on resending routes.
+//
+// A real client would stop when it is told not to retry, even if its payment had never run. The
+// test retries anyway, and Redis eventually forgets an unresolved key, so abandoned keys are
+// counted apart from the unknown ones. One crash affects every request in flight, so their number
+// varies widely, even with one seed.
 type resending struct {
 	keys         int
 	declined     int // a client was told that the payment was declined

@@ -8,6 +8,10 @@ import (
 
 // mishandled reports whether the proxy broke a rule that concerns a single client request. These
 // rules limit the proxy's own retry, and they hold even if the store loses data.
+//
+// In redis-flushed-reconcile, keys vanish while the proxy waits to retry, so a client's retry may
+// execute a key again. The upstream logs which client request each execution belongs to, so the
+// checker can still tell if the proxy's own retry claims the free key.
 func (h *history) mishandled() bool {
 	maxSends := 1
 	if h.resends {
