@@ -1,4 +1,4 @@
-"""The rest of the application around the overload guide's handler. Each pair of new transfers deadlocks."""
+"""The rest of the application around the documented handler. Each pair of new transfers deadlocks."""
 
 import itertools
 import os
