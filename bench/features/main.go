@@ -36,6 +36,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	program := flags.String("program", "", "the idemproxy `binary` to measure (default: build the current source)")
 	only := flags.String("only", "", "measure only the features whose names match this `regexp`")
 	scale := flags.Float64("scale", 1, "multiply every size by this `factor`")
+	write := flags.Bool("write", false, "write the ratios to "+ratiosFile+", unless one has doubled")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -44,6 +45,9 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	}
 	if !(*scale > 0) {
 		return errors.New("-scale must be positive")
+	}
+	if *write && (*program != "" || *scale != 1) {
+		return errors.New("-write publishes the current source at the usual sizes, so remove -program and -scale")
 	}
 	chosen, err := choose(*only)
 	if err != nil {
@@ -59,26 +63,50 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 		return err
 	}
 
-	return printTable(ctx, out, *program, chosen, *scale)
+	if *write {
+		return printAndPublish(ctx, out, *program, chosen)
+	}
+	_, err = printTable(ctx, out, *program, chosen, *scale)
+	return err
+}
+
+// printAndPublish is like printTable, and then writes the ratios unless one has doubled.
+func printAndPublish(ctx context.Context, out io.Writer, program string, chosen []feature) error {
+	root, err := testenv.Repository()
+	if err != nil {
+		return err
+	}
+	version, err := testenv.SourceVersion()
+	if err != nil {
+		return err
+	}
+
+	measured, err := printTable(ctx, out, program, chosen, 1)
+	if err != nil {
+		return err
+	}
+	return publish(filepath.Join(root, ratiosFile), measured, version)
 }
 
 // printTable measures the features and prints their rows. Its error names each ratio that has
 // doubled.
-func printTable(ctx context.Context, out io.Writer, program string, chosen []feature, scale float64) error {
+func printTable(ctx context.Context, out io.Writer, program string, chosen []feature, scale float64) ([]measurement, error) {
 	fmt.Fprint(out, tableHeader)
+	var measured []measurement
 	var doubled []error
 	for _, f := range chosen {
 		small := max(1, int(float64(f.size)*scale))
 		for _, size := range []int{small, 10 * small} {
 			r, err := measureRow(ctx, program, f, size)
 			if err != nil {
-				return fmt.Errorf("%s, %d %s: %w", f.name, size, f.unit, err)
+				return nil, fmt.Errorf("%s, %d %s: %w", f.name, size, f.unit, err)
 			}
 			fmt.Fprint(out, tableRow(f, size, r))
+			measured = append(measured, measurement{f, size, r})
 			doubled = append(doubled, checkRatio(f, size, r))
 		}
 	}
-	return errors.Join(doubled...)
+	return measured, errors.Join(doubled...)
 }
 
 // choose returns the features whose names match a regular expression.

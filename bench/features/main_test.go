@@ -3,6 +3,7 @@ package main
 import (
 	"io"
 	"os"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
@@ -36,14 +37,31 @@ func TestFeatures(t *testing.T) {
 	}
 }
 
-// A row that the README lacks would never be checked.
+// A row that ratios.csv lacks would never be checked.
 func TestEveryRatioIsPublished(t *testing.T) {
 	for _, f := range features() {
 		for _, size := range []int{f.size, 10 * f.size} {
 			if ratio, ok := publishedRatio(f, size); !ok || ratio <= 0 {
-				t.Errorf("README.md has no ratio for %s with %d %s", f.name, size, f.unit)
+				t.Errorf("ratios.csv has no ratio for %s with %d %s", f.name, size, f.unit)
 			}
 		}
+	}
+}
+
+func TestPublishReplacesOnlyMeasuredRows(t *testing.T) {
+	f := features()[0]
+	file := filepath.Join(t.TempDir(), "ratios.csv")
+	if err := publish(file, []measurement{{f, f.size, bytesResult(7, 2)}}, "9.9.9"); err != nil {
+		t.Fatal(err)
+	}
+	got, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	oldCells := strings.Join(publishedRow(f, f.size)[3:], ",")
+	if want := strings.Replace(ratiosText, oldCells, "3.5,9.9.9", 1); string(got) != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
 
@@ -67,7 +85,7 @@ func TestDoubledRatioFailsRun(t *testing.T) {
 				}
 				return bytesResult(ratio, 1), nil
 			}
-			if err := printTable(t.Context(), io.Discard, "", []feature{f}, 1); (err != nil) != tt.fails {
+			if _, err := printTable(t.Context(), io.Discard, "", []feature{f}, 1); (err != nil) != tt.fails {
 				t.Errorf("got error %v, want an error: %v", err, tt.fails)
 			}
 		})

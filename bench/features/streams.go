@@ -19,6 +19,8 @@ import (
 func streamFeatures() []feature {
 	return []feature{
 		{"sse", "SSE with `event_ids`", 300, "events", "an unguarded stream", recordEvents},
+		// A stream of up to 1 MiB is one record with one checksum, so the proxy must read and
+		// decompress all of it. Longer streams have no index of their events.
 		{"resume", "Resuming the last ten events", 300, "events", "a replay of ten events", resumeEvents},
 		{"grpc", "gRPC call", 10, "kB", "an unguarded call", unaryCall},
 	}
