@@ -15,14 +15,14 @@ import (
 )
 
 // runHealthy measures legitimate load, during which no payment may fail, and records it in its
-// table.
+// summary.
 func (s scenario) runHealthy(t *testing.T, load func(*harness.Proxy)) {
 	t.Helper()
 	r := s.measure(t, load)
 	if r.failed > 0 {
 		t.Errorf("%d payments failed at the first attempt, want none; the first got %v", r.failed, r.firstFailure)
 	}
-	healthyTable.writeRow(t, s.Description, fmt.Sprintf("%s | %d MiB", formatSize(s.Memory), r.peak/harness.MiB))
+	healthySummary.add(t, s.Description, r)
 }
 
 func formatSize(bytes int) string {

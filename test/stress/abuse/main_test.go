@@ -13,12 +13,9 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,7 +23,6 @@ import (
 	"time"
 
 	"idemproxy/test/e2e/harness"
-	"idemproxy/test/support/testenv"
 )
 
 const (
@@ -34,13 +30,11 @@ const (
 	largeContainer = 1024 * harness.MiB
 )
 
-var write = flag.Bool("write", false, "write the results to test/stress/abuse/README.md and docs/reference/limits.md")
-
 func TestMain(m *testing.M) { harness.Main(m) }
 
 // A scenario describes the proxy under attack and the service that it must keep providing.
 type scenario struct {
-	// Description is the scenario's row in test/stress/abuse/README.md.
+	// Description says what the scenario's clients do. It is printed with the measurements.
 	Description string
 	// Memory is the size of the container in bytes. The default is smallContainer.
 	Memory int
@@ -70,18 +64,17 @@ type scenario struct {
 
 // A result holds the measurements of a scenario.
 type result struct {
-	peak             int // in bytes
+	container, peak  int // in bytes
 	attempts, failed int64
 	firstFailure     any
 }
 
 func (r result) success() float64 { return 100 * float64(r.attempts-r.failed) / float64(r.attempts) }
 
-// run measures an attack, and records it in the table of attacks.
+// run measures an attack, and records it in the summary of attacks.
 func (s scenario) run(t *testing.T, attack func(*harness.Proxy)) {
 	t.Helper()
-	r := s.measure(t, attack)
-	attackTable.writeRow(t, s.Description, fmt.Sprintf("%d MiB | %.1f%%", r.peak/harness.MiB, r.success()))
+	attackSummary.add(t, s.Description, s.measure(t, attack))
 }
 
 // measure starts a proxy and the paying clients, and calls load. The clients make more payments
@@ -115,7 +108,7 @@ func (s scenario) measure(t *testing.T, load func(*harness.Proxy)) result {
 	if s.Finish != nil {
 		s.Finish()
 	}
-	var r result
+	r := result{container: memory}
 	r.attempts, r.failed = payer.stop()
 	r.peak, r.firstFailure = peak(t), payer.firstFailure.Load()
 
@@ -288,49 +281,4 @@ func (p *payer) send(client *http.Client, key string) (status int, detail string
 		return 0, err.Error()
 	}
 	return res.StatusCode, string(body)
-}
-
-// A table is a generated Markdown table, which is followed by a paragraph that names the version,
-// and the comment end.
-type table struct{ file, end string }
-
-var (
-	attackTable   = table{"README.md", "<!-- end of the attack results of the abuse suite -->"}
-	healthyTable  = table{"README.md", "<!-- end of the legitimate load results of the abuse suite -->"}
-	capacityTable = table{"../../../docs/reference/limits.md", "<!-- end of the capacity results of the abuse suite -->"}
-)
-
-// sourceVersion is read once, so that a commit during the run doesn't change it.
-var sourceVersion = sync.OnceValues(testenv.SourceVersion)
-
-// writeRow adds or replaces the row that starts with description, if the test has passed with
-// -write.
-func (tb table) writeRow(t *testing.T, description, figures string) {
-	t.Helper()
-	if !*write || t.Failed() {
-		return
-	}
-	version, err := sourceVersion()
-	if err != nil {
-		t.Fatal(err)
-	}
-	text, err := os.ReadFile(tb.file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	lines, start := strings.Split(string(text), "\n"), "| "+description+" | "
-	const label = "Last updated with idemproxy "
-	caption := slices.Index(lines, tb.end) - 2
-	if caption < 1 || !strings.HasPrefix(lines[caption], label) {
-		t.Fatalf("%s lacks the line %s, or the paragraph %q above it", tb.file, tb.end, label+"VERSION.")
-	}
-	lines[caption] = label + version + "."
-	if i := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, start) }); i >= 0 {
-		lines[i] = start + figures + " |"
-	} else {
-		lines = slices.Insert(lines, caption-1, start+figures+" |")
-	}
-	if err := os.WriteFile(tb.file, []byte(strings.Join(lines, "\n")), 0o644); err != nil {
-		t.Fatal(err)
-	}
 }
