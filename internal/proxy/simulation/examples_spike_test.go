@@ -68,7 +68,7 @@ func TestNeighborDelaysNoCustomer(t *testing.T) {
 }
 
 // Errors that the proxy can't trace to one source look like a spike, but delay customers only for a
-// while. docs/reference/waits.md describes this cost.
+// while. docs/development/waits.md describes this cost.
 func TestLookalikeOfSpikeRejectsNoCustomer(t *testing.T) {
 	errors := neighborGets503.at(3*sec, 15*sec).with(50 * ms)
 	hung := neighborGets200.at(2900*ms, 3*sec).with(time.Minute)

@@ -8,6 +8,10 @@ import "time"
 //
 // Waiting with the claims would save two writes. But a crash would then leave unknown outcomes, and
 // a request could run long after its client has left.
+//
+// Keys are not paced if the store is only slow or stalls repeatedly, if only one shard of a Cluster
+// stalls, or while a learned limit applies. A stall of more than half of store.timeout can count as
+// an outage.
 
 const (
 	// stallTail is how long a drain lasts after each late claim, because further ones may follow.

@@ -1,5 +1,5 @@
 // Package outage detects that the upstream is down, so that requests with new keys can wait instead
-// of being claimed and then failing. docs/reference/waits.md lists what operators see.
+// of being claimed and then failing. docs/development/waits.md lists the limit of each wait.
 //
 // There are two kinds of outage: the upstream accepts no connections, or it accepts requests and
 // fails them, as a gateway without a backend does. Each has its own states. The detector also
@@ -15,6 +15,10 @@
 //	                        connected, if a connection from before the failure is idle
 //	starting    wait        connected, once health_path passes or outage_timeout has elapsed,
 //	                        or immediately if there is no trusted health_path
+//
+// Without health_path, requests are therefore forwarded as soon as a restarted service opens its
+// port. If the service shares its database with the proxy, the proxy may also reconnect first, and
+// record the service's 500s.
 //
 // # Failing requests
 //
