@@ -17,6 +17,10 @@ import (
 // Some gateways hide a disconnect, and a phone that loses its network reports none, so a duplicate
 // that waits for the response counts as a sign that the client has left. After a double click that
 // sign is wrong, and the client must get its response as if nothing were kept; see protectClient.
+//
+// An explicit max_response_body remains a strict limit. Without a shared limit on missed responses,
+// a storm of timeouts could fill the store. With one that ignored the free space, a few instances
+// could fill a small Redis.
 
 const (
 	maxMissedResponse = 10 << 20 // bytes
