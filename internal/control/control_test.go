@@ -54,7 +54,7 @@ func start(t *testing.T, change func(*Config)) (*Server, error) {
 	t.Cleanup(func() { m.Close() })
 	o := Options{
 		Listen: "127.0.0.1:9091", Program: &fakeProgram{}, Store: m,
-		Metrics: metrics.New("1.2.3"), Log: zap.NewNop(), LogLevel: zap.NewAtomicLevel(),
+		Metrics: metrics.New("1.2.3", metrics.Labels{}), Log: zap.NewNop(), LogLevel: zap.NewAtomicLevel(),
 	}
 	if change != nil {
 		change(&o.Config)

@@ -2,7 +2,7 @@
 // registry. Callers update a simple metric through an exported field, and call a method for an
 // event that affects several metrics or needs a conversion.
 //
-// Label values come only from fixed lists in this package and from configured rule names, never
-// from a client, an upstream, or a store. The configuration therefore determines the cardinality.
-// Any unlisted value is counted as "other".
+// Label values come only from fixed lists, such as those in [Labels], and from configured rule
+// names, never from a client, an upstream, or a store. The configuration therefore determines the
+// cardinality. Any unlisted value is counted as "other".
 package metrics

@@ -25,6 +25,7 @@ type Metrics struct {
 	Reloads *Counters
 
 	registry                                *prometheus.Registry
+	labels                                  Labels
 	notReady, storeDown, unacknowledgedLoss prometheus.Gauge
 	reloadRejected                          prometheus.Gauge
 	actions, jwksFetches                    *Counters
@@ -45,10 +46,10 @@ type operation struct {
 
 // New returns a Metrics with all counters at zero. The version is exported as a label of
 // idemproxy_build_info.
-func New(version string) *Metrics {
+func New(version string, labels Labels) *Metrics {
 	f := factory{registry: prometheus.NewRegistry()}
 	m := &Metrics{
-		registry: f.registry, routes: make(map[string]*Route),
+		registry: f.registry, labels: labels, routes: make(map[string]*Route),
 
 		Buffered:    f.gauge("buffered_bytes", "Bytes of request and response bodies currently buffered for guarded requests."),
 		MaxBuffered: f.gauge("max_buffered_bytes", "Effective limit on idemproxy_buffered_bytes."),
@@ -126,7 +127,7 @@ func (m *Metrics) Route(name string) *Route {
 	defer m.mu.Unlock()
 	r, ok := m.routes[name]
 	if !ok {
-		r = newRoute(factory{m.registry, prometheus.Labels{"route": name}})
+		r = newRoute(factory{m.registry, prometheus.Labels{"route": name}}, m.labels)
 		m.routes[name] = r
 	}
 	return r

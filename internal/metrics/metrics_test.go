@@ -9,12 +9,13 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
+	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
 )
 
 // TestSeriesStartAtZero checks the initial values. TestMetricsReference checks which series exist.
 func TestSeriesStartAtZero(t *testing.T) {
-	m := metrics.New("1.2.3")
+	m := metrics.New("1.2.3", labels.All())
 	m.Route("payments")
 	if got := nonzeroSeries(t, m); len(got) != 0 {
 		t.Errorf("got nonzero series %v, want none", got)
@@ -33,7 +34,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 }
 
 func TestRouteHasOnlyHistogramsThatItUses(t *testing.T) {
-	m := metrics.New("1.2.3")
+	m := metrics.New("1.2.3", labels.All())
 	r := m.Route("payments")
 	for _, want := range []int{0, 1} {
 		got := scrape(t, m)
@@ -82,7 +83,7 @@ func TestEvents(t *testing.T) {
 		},
 		"failed, outcome unknown": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.Failed("", ms)
+				r.Failed(ms)
 				r.UnknownOutcomes.Inc(metrics.CauseTimeout)
 			},
 			map[string]float64{
@@ -182,7 +183,7 @@ func TestEvents(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := metrics.New("test")
+			m := metrics.New("test", labels.All())
 			test.event(m, m.Route("payments"))
 			if got := nonzeroSeries(t, m); !maps.Equal(got, test.want) {
 				t.Errorf("got %v\nwant %v", got, test.want)
@@ -192,10 +193,9 @@ func TestEvents(t *testing.T) {
 }
 
 func TestRejectedCountsByCode(t *testing.T) {
-	conflicts, rejects := metrics.Reasons()
 	check := func(code, series string) {
 		t.Helper()
-		m := metrics.New("test")
+		m := metrics.New("test", labels.All())
 		m.Route("payments").Rejected(code, time.Millisecond)
 		want := map[string]float64{
 			"idemproxy_requests_total{outcome=rejected,route=payments}":   1,
@@ -206,17 +206,17 @@ func TestRejectedCountsByCode(t *testing.T) {
 			t.Errorf("%s: got %v\nwant %v", code, got, want)
 		}
 	}
-	for _, code := range conflicts {
+	for _, code := range labels.All().Conflicts {
 		check(code, "idemproxy_conflicts_total{reason="+code+",route=payments}")
 	}
-	for _, code := range rejects {
+	for _, code := range labels.All().Rejects {
 		check(code, "idemproxy_rejects_total{reason="+code+",route=payments}")
 	}
 }
 
 // Cardinality must stay bounded even if a caller passes an arbitrary label value.
 func TestUnknownLabelValuesAreCountedAsOther(t *testing.T) {
-	m := metrics.New("test")
+	m := metrics.New("test", labels.All())
 	r := m.Route("payments")
 	for _, foreign := range []string{"key-4711", "", "a\xff\n\"}", strings.Repeat("x", 10000)} {
 		r.Rejected(foreign, time.Millisecond)
@@ -238,7 +238,7 @@ func TestUnknownLabelValuesAreCountedAsOther(t *testing.T) {
 }
 
 func TestRouteIsCachedByName(t *testing.T) {
-	m := metrics.New("test")
+	m := metrics.New("test", labels.All())
 	var same sync.Map
 	var group sync.WaitGroup
 	for range 16 {
@@ -263,7 +263,7 @@ func TestRouteIsCachedByName(t *testing.T) {
 }
 
 func TestLint(t *testing.T) {
-	m := metrics.New("test")
+	m := metrics.New("test", labels.All())
 	m.Route("payments")
 	problems, err := promlint.New(strings.NewReader(fetchMetrics(t, m, ""))).Lint()
 	if err != nil {
@@ -277,14 +277,14 @@ func TestLint(t *testing.T) {
 }
 
 func TestHandlerServesOpenMetrics(t *testing.T) {
-	m := metrics.New("test")
+	m := metrics.New("test", labels.All())
 	if text := fetchMetrics(t, m, "application/openmetrics-text;version=1.0.0"); !strings.HasSuffix(text, "# EOF\n") {
 		t.Error("response does not end with the OpenMetrics EOF marker")
 	}
 }
 
 func TestHotPathDoesNotAllocate(t *testing.T) {
-	m := metrics.New("test")
+	m := metrics.New("test", labels.All())
 	r := m.Route("payments")
 	allocs := testing.AllocsPerRun(100, func() {
 		r.InFlight.Inc()

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 
+	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
 )
 
@@ -103,7 +104,7 @@ The standard ` + "`go_*`" + ` (goroutines, memory, garbage collection) and ` + "
 // registered returns idemproxy's own metric families, keyed by name without the prefix.
 func registered(t *testing.T) map[string]*dto.MetricFamily {
 	t.Helper()
-	m := metrics.New("1.2.3")
+	m := metrics.New("1.2.3", labels.All())
 	r := m.Route("payments")
 	r.EnableObserveMode()
 	useHistograms(r)
@@ -130,7 +131,7 @@ func useHistograms(r *metrics.Route) {
 	r.Replayed(0)
 	r.Rejected("missing_key", 0)
 	r.Released(0, 0)
-	r.Failed("upstream_failed", 0)
+	r.Failed(0)
 }
 
 // labelValues returns the set of values of each label in family.
@@ -147,9 +148,9 @@ func labelValues(family *dto.MetricFamily) map[string]map[string]bool {
 	return values
 }
 
-// labels formats the label names of family. For labels with a fixed list of values, it includes the
-// values.
-func labels(family *dto.MetricFamily) string {
+// formatLabels formats the label names of family. For labels with a fixed list of values, it
+// includes the values.
+func formatLabels(family *dto.MetricFamily) string {
 	values := labelValues(family)
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(values)) {
@@ -184,7 +185,7 @@ func TestMetricsReference(t *testing.T) {
 			mark = " (provisional)"
 		}
 		fmt.Fprintf(&b, "| `idemproxy_%s`%s | %s | %s | %s |\n",
-			e[0], mark, strings.ToLower(family.GetType().String()), labels(family), strings.TrimSpace(family.GetHelp()+" "+e[1]))
+			e[0], mark, strings.ToLower(family.GetType().String()), formatLabels(family), strings.TrimSpace(family.GetHelp()+" "+e[1]))
 	}
 	b.WriteString(pageFoot)
 	for name := range ours {

@@ -74,7 +74,7 @@ func (r *Route) counts() Counts {
 		RecordedErrors:  counterValue(r.RecordedErrors),
 		ReplayedErrors:  counterValue(r.ReplayedErrors),
 		Conflicts:       r.conflicts.snapshot(),
-		Rejects:         r.rejects.snapshot(),
+		Rejects:         r.Rejects.snapshot(),
 		UnknownOutcomes: r.UnknownOutcomes.snapshot(),
 	}
 	for _, w := range r.waits.known {

@@ -6,11 +6,12 @@ import (
 	"testing"
 	"time"
 
+	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
 )
 
 func TestTotalsAgreeWithScrape(t *testing.T) {
-	m := metrics.New("test")
+	m := metrics.New("test", labels.All())
 	m.Route("idle")
 	r := m.Route("payments")
 	r.Executed(time.Second, 4*time.Second)

@@ -50,7 +50,7 @@ func TestInstrument(t *testing.T) {
 			{fmt.Errorf("%w: %w", driver.ErrNotApplied, driver.ErrClosed), 0},
 			{fmt.Errorf("%w: %w", driver.ErrNotApplied, context.Canceled), 0},
 		} {
-			m := metrics.New("test")
+			m := metrics.New("test", metrics.Labels{})
 			s := store.Instrument(slowStore{err: tc.err}, m)
 			for id, changes := range map[driver.ID][]driver.Entry{
 				"id":       {{State: driver.Claimed}, {Lease: time.Second}, {State: driver.Recorded, Data: []byte("record")}, {}},
@@ -82,7 +82,7 @@ func TestInstrument(t *testing.T) {
 // A change of a record's TTL repeats its state, in order to keep its mark.
 func TestChangeOfTTLIsNoCompletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := metrics.New("test")
+		m := metrics.New("test", metrics.Labels{})
 		next := driver.Entry{State: driver.Recorded, TTL: time.Hour, Mark: driver.Success}
 		_, _, _ = store.Instrument(slowStore{}, m).Swap(t.Context(), "id", driver.Version{}, next)
 

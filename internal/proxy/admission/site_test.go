@@ -37,7 +37,7 @@ type site struct {
 func runSite(t *testing.T, test func(*site)) {
 	run(t, func(f *fixture) {
 		config := limits.Config{MaxConcurrent: 1024, MaxBufferedBytes: 256 * setting.MiB}
-		f.setLimits(limits.New(config, 0, metrics.New(""), zap.NewNop()))
+		f.setLimits(limits.New(config, 0, metrics.New("", metrics.Labels{}), zap.NewNop()))
 		s := &site{fixture: f, began: time.Now()}
 		test(s)
 		s.clients.Wait()

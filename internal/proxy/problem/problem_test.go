@@ -11,17 +11,14 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup/rejection"
-	"idemproxy/internal/metrics"
 )
 
-// Every reason must have a response and a metric. Add new reasons to templates, statuses, and
-// metrics.Reasons.
+// Every reason must have a response. Add new reasons to templates and statuses.
 func TestEveryReason(t *testing.T) {
 	table, seen := templates, map[string]bool{}
 	if want := slices.Sorted(slices.Values(rejection.Reasons())); !slices.Equal(slices.Sorted(maps.Keys(table)), want) || !slices.Equal(slices.Sorted(maps.Keys(statuses())), want) {
 		t.Errorf("got templates for %v, want templates and statuses for %v", slices.Sorted(maps.Keys(table)), want)
 	}
-	conflicts, rejects := metrics.Reasons()
 	for reason, tmpl := range table {
 		w := httptest.NewRecorder()
 		NewWriter(nil).Write(w, httptest.NewRequest("POST", "/", nil), &rejection.Rejection{Reason: reason, Detail: "Some detail.", Err: errors.New("SEKRIT")})
@@ -44,11 +41,8 @@ func TestEveryReason(t *testing.T) {
 		if _, advice, _ := strings.Cut(tmpl.page.text, ". "); advice == "" || strings.ContainsAny(tmpl.page.text, "<>&") {
 			t.Errorf("%s: got page %q, want a heading and advice without HTML metacharacters", reason, tmpl.page.text)
 		}
-		// The errors of a forwarded request count as failures, not as conflicts or rejections.
-		isFailure := reason == rejection.UpstreamFailed || reason == rejection.UpstreamTimeout
-		isConflict, isReject := slices.Contains(conflicts, string(reason)), slices.Contains(rejects, string(reason))
-		if isConflict != (w.Code == 409 || w.Code == 422) || (isConflict || isReject) == isFailure {
-			t.Errorf("%s: misclassified in metrics: conflict = %v, rejection = %v", reason, isConflict, isReject)
+		if reason.IsConflict() != (w.Code == 409 || w.Code == 422) {
+			t.Errorf("%s: IsConflict is %v, but the status is %d", reason, reason.IsConflict(), w.Code)
 		}
 	}
 }

@@ -53,7 +53,7 @@ func digests(t *testing.T, route string, request []string) string {
 	if err != nil {
 		t.Fatalf("%s: %v", route, err)
 	}
-	tokens, err := bearer.New(cfg.Routes, nil, nil, metrics.New("test"), zap.NewNop())
+	tokens, err := bearer.New(cfg.Routes, nil, nil, metrics.New("test", metrics.Labels{}), zap.NewNop())
 	if err != nil {
 		t.Fatalf("%s: %v", route, err)
 	}

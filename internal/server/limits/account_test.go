@@ -184,7 +184,7 @@ func TestClientsAndBodiesShareMemory(t *testing.T) {
 
 func TestWarningsNameTheMemoryThatIsEnough(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
-	l := New(Config{}, 0, metrics.New("test"), zap.New(core))
+	l := New(Config{}, 0, metrics.New("test", metrics.Labels{}), zap.New(core))
 	l.maxClientBytes, l.sharedBytes = 40<<20, 0
 	c := newClient(l, 0)
 	for c.GrowUnguarded(1 << 20) {

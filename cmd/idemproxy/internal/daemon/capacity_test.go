@@ -13,7 +13,7 @@ import (
 
 func TestCapacityWarnsOncePerEpisode(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
-	w := capacityWatch{metrics: metrics.New("test"), log: zap.New(core), since: map[string]time.Time{}}
+	w := capacityWatch{metrics: metrics.New("test", metrics.Labels{}), log: zap.New(core), since: map[string]time.Time{}}
 	for _, step := range []struct{ used, warnings, conditions int }{
 		{79, 0, 0}, {80, 1, 1}, {100, 1, 1}, {76, 1, 1}, {81, 1, 1}, {74, 1, 0}, {79, 1, 0}, {90, 2, 1},
 	} {

@@ -15,7 +15,7 @@ import (
 func TestWarningsAreRepeatedDaily(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
-		check := storeCheck{log: zap.New(core), capacity: &capacityWatch{metrics: metrics.New("")}}
+		check := storeCheck{log: zap.New(core), capacity: &capacityWatch{metrics: metrics.New("", metrics.Labels{})}}
 		for range 49 {
 			check.report([]driver.Warning{{Text: "it may evict claims"}})
 			time.Sleep(time.Hour)
@@ -29,7 +29,7 @@ func TestWarningsAreRepeatedDaily(t *testing.T) {
 func TestAdvisoryWarningIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
-		check := storeCheck{log: zap.New(core), capacity: &capacityWatch{metrics: metrics.New("")}}
+		check := storeCheck{log: zap.New(core), capacity: &capacityWatch{metrics: metrics.New("", metrics.Labels{})}}
 		for range 3 {
 			check.report(nil) // the store is unreachable
 			check.report([]driver.Warning{{Text: "it forgets keys in a restart", Advisory: true}})

@@ -1,0 +1,34 @@
+// Package labels gathers the values of the metrics' labels from the packages that define them.
+// Package metrics can't do that itself, because most of those packages import it.
+package labels
+
+import (
+	"idemproxy/internal/dedup/rejection"
+	"idemproxy/internal/metrics"
+)
+
+// All returns the argument for metrics.New.
+func All() metrics.Labels {
+	l := metrics.Labels{
+		Rejects: toStrings(rejection.ReplayDenied),
+	}
+	for _, reason := range rejection.Reasons() {
+		switch {
+		case reason.IsConflict():
+			l.Conflicts = append(l.Conflicts, string(reason))
+		case reason.IsFailure():
+			l.Failures = append(l.Failures, string(reason))
+		default:
+			l.Rejects = append(l.Rejects, string(reason))
+		}
+	}
+	return l
+}
+
+func toStrings[T ~string](values ...T) []string {
+	all := make([]string, len(values))
+	for i, v := range values {
+		all[i] = string(v)
+	}
+	return all
+}
