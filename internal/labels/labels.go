@@ -3,6 +3,7 @@
 package labels
 
 import (
+	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/metrics"
 )
@@ -11,6 +12,7 @@ import (
 func All() metrics.Labels {
 	l := metrics.Labels{
 		Rejects: toStrings(rejection.ReplayDenied),
+		Causes:  toStrings(dedup.UnknownCauses()...),
 	}
 	for _, reason := range rejection.Reasons() {
 		switch {

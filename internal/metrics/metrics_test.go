@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
+	"idemproxy/internal/dedup"
 	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
 )
@@ -84,7 +85,7 @@ func TestEvents(t *testing.T) {
 		"failed, outcome unknown": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
 				r.Failed(ms)
-				r.UnknownOutcomes.Inc(metrics.CauseTimeout)
+				r.UnknownOutcomes.Inc(string(dedup.CauseTimeout))
 			},
 			map[string]float64{
 				"idemproxy_requests_total{outcome=failed,route=payments}":        1,

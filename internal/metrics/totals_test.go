@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"idemproxy/internal/dedup"
 	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
 )
@@ -18,7 +19,7 @@ func TestTotalsAgreeWithScrape(t *testing.T) {
 	r.Replayed(time.Second)
 	r.Rejected("key_reuse", time.Second)
 	r.Rejected("unlisted", time.Second)
-	r.UnknownOutcomes.Inc(metrics.CauseReset)
+	r.UnknownOutcomes.Inc(string(dedup.CauseReset))
 	r.Observed("replayed")
 	r.InFlight.Inc()
 	r.RecordedErrors.Add(3)

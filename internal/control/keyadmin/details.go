@@ -81,7 +81,7 @@ func details(e driver.Entry) KeyDetails {
 	k.Since = r.Time
 	k.Cause = string(r.Cause)
 	if e.State == driver.Unknown && k.Cause == "" {
-		k.Cause = CauseCrash
+		k.Cause = string(dedup.CauseCrash)
 	}
 	k.Method, k.Path, k.RequestID = r.Request.Method, r.Request.Path, r.Request.RequestID
 	k.Reference = r.Request.Reference
