@@ -6,6 +6,7 @@ import (
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy/admission"
 )
 
 // All returns the argument for metrics.New.
@@ -13,6 +14,7 @@ func All() metrics.Labels {
 	l := metrics.Labels{
 		Rejects: toStrings(rejection.ReplayDenied),
 		Causes:  toStrings(dedup.UnknownCauses()...),
+		Waits:   map[string][]string{},
 	}
 	for _, reason := range rejection.Reasons() {
 		switch {
@@ -23,6 +25,9 @@ func All() metrics.Labels {
 		default:
 			l.Rejects = append(l.Rejects, string(reason))
 		}
+	}
+	for obstacle, results := range admission.WaitResults() {
+		l.Waits[string(obstacle)] = toStrings(results...)
 	}
 	return l
 }

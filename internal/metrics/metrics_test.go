@@ -142,10 +142,10 @@ func TestEvents(t *testing.T) {
 		},
 		"waiting": {
 			func(_ *metrics.Metrics, r *metrics.Route) {
-				r.Waiting(metrics.WaitForStore).Inc()
-				r.Waiting(metrics.WaitForStore).Inc()
-				r.Waiting(metrics.WaitForStore).Dec()
-				r.Waited(metrics.WaitForDuplicate, metrics.WaitReplayed)
+				r.Waiting("store").Inc()
+				r.Waiting("store").Inc()
+				r.Waiting("store").Dec()
+				r.Waited("duplicate", "replayed")
 			},
 			map[string]float64{
 				"idemproxy_waiting{reason=store,route=payments}":                         1,

@@ -24,8 +24,8 @@ func TestTotalsAgreeWithScrape(t *testing.T) {
 	r.InFlight.Inc()
 	r.RecordedErrors.Add(3)
 	r.ReplayedErrors.Inc()
-	r.Waiting(metrics.WaitForStore).Inc()
-	r.Waiting(metrics.WaitForPause).Inc()
+	r.Waiting("store").Inc()
+	r.Waiting("pause").Inc()
 	m.StoreOperation(metrics.OpClaim, time.Second, false)
 
 	totals := m.Totals()
