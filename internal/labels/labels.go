@@ -7,14 +7,17 @@ import (
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/admission"
+	"idemproxy/internal/proxy/recovery"
 )
 
 // All returns the argument for metrics.New.
 func All() metrics.Labels {
 	l := metrics.Labels{
-		Rejects: toStrings(rejection.ReplayDenied),
-		Causes:  toStrings(dedup.UnknownCauses()...),
-		Waits:   map[string][]string{},
+		Rejects:      toStrings(rejection.ReplayDenied),
+		Causes:       toStrings(dedup.UnknownCauses()...),
+		Waits:        map[string][]string{},
+		Lookups:      toStrings(recovery.LookupResults()...),
+		LookupChecks: toStrings(append(recovery.LookupResults(), recovery.LookupFailing)...),
 	}
 	for _, reason := range rejection.Reasons() {
 		switch {
