@@ -8,6 +8,7 @@ import (
 	"idemproxy/internal/metrics"
 	"idemproxy/internal/proxy/admission"
 	"idemproxy/internal/proxy/recovery"
+	"idemproxy/internal/proxy/replayauth"
 )
 
 // All returns the argument for metrics.New.
@@ -18,6 +19,7 @@ func All() metrics.Labels {
 		Waits:        map[string][]string{},
 		Lookups:      toStrings(recovery.LookupResults()...),
 		LookupChecks: toStrings(append(recovery.LookupResults(), recovery.LookupFailing)...),
+		ReplayAuths:  toStrings(replayauth.Results()...),
 	}
 	for _, reason := range rejection.Reasons() {
 		switch {

@@ -122,7 +122,7 @@ func TestEvents(t *testing.T) {
 		},
 		"replay auth and JWKS fetches": {
 			func(m *metrics.Metrics, r *metrics.Route) {
-				r.ReplayAuths.Inc(metrics.ReplayDenied)
+				r.ReplayAuths.Inc("denied")
 				m.JWKSFetch(true)
 				m.JWKSFetch(false)
 			},
