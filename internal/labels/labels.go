@@ -9,6 +9,7 @@ import (
 	"idemproxy/internal/proxy/admission"
 	"idemproxy/internal/proxy/recovery"
 	"idemproxy/internal/proxy/replayauth"
+	"idemproxy/internal/proxy/warning"
 )
 
 // All returns the argument for metrics.New.
@@ -20,6 +21,8 @@ func All() metrics.Labels {
 		Lookups:      toStrings(recovery.LookupResults()...),
 		LookupChecks: toStrings(append(recovery.LookupResults(), recovery.LookupFailing)...),
 		ReplayAuths:  toStrings(replayauth.Results()...),
+		Warnings:     warning.Reasons(),
+		Bypasses:     warning.BypassReasons(),
 	}
 	for _, reason := range rejection.Reasons() {
 		switch {

@@ -23,7 +23,7 @@ func newWatcher() (*Watcher, *observer.ObservedLogs) {
 	rule := policy.DefaultRule()
 	rule.Name, rule.IdentityHeader, rule.Identity.Permanent = "pay", "Authorization", true
 	rule.Fingerprint.Cookies = []string{"session"}
-	return NewDetector(metrics.New("test", metrics.Labels{}), zap.New(core)).Watch(&rule), logs
+	return NewDetector(metrics.New("test", metrics.Labels{Warnings: Reasons()}), zap.New(core)).Watch(&rule), logs
 }
 
 func request() *http.Request {
