@@ -44,7 +44,7 @@ func (*fakeProgram) Pause(context.Context, time.Duration, string) (func(), error
 	return func() {}, nil
 }
 func (*fakeProgram) Resume(string) error { return errors.New("no pause") }
-func (*fakeProgram) Reload(string) (string, []string) {
+func (*fakeProgram) Reload(string) (ReloadResult, []string) {
 	return "rejected", []string{"c.yaml:1:1: wrong"}
 }
 

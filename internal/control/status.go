@@ -87,5 +87,5 @@ func (s *Server) reload(r *http.Request) (any, error) {
 	if len(errs) > 0 {
 		return map[string]any{"result": result, "errors": errs}, problemCode("config_refused")
 	}
-	return map[string]string{"result": result}, nil
+	return map[string]string{"result": string(result)}, nil
 }

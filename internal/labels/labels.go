@@ -3,6 +3,8 @@
 package labels
 
 import (
+	"idemproxy/internal/control"
+	"idemproxy/internal/control/keyadmin"
 	"idemproxy/internal/dedup"
 	"idemproxy/internal/dedup/rejection"
 	"idemproxy/internal/metrics"
@@ -23,6 +25,8 @@ func All() metrics.Labels {
 		ReplayAuths:  toStrings(replayauth.Results()...),
 		Warnings:     warning.Reasons(),
 		Bypasses:     warning.BypassReasons(),
+		Reloads:      toStrings(control.ReloadResults()...),
+		Actions:      toStrings(keyadmin.ActionResolve, keyadmin.ActionPurge),
 	}
 	for _, reason := range rejection.Reasons() {
 		switch {

@@ -21,8 +21,7 @@ type Metrics struct {
 	EvictedKeys, DataLosses, StalledClients              prometheus.Counter
 	FileReloadFailures, DroppedLogLines, UnmatchedKeys   prometheus.Counter
 	RecordSizes                                          prometheus.Observer
-	// by ReloadSuccess, ReloadRejected, or ReloadUnchanged
-	Reloads *Counters
+	Reloads                                              *Counters
 
 	registry                                *prometheus.Registry
 	labels                                  Labels
@@ -87,11 +86,11 @@ func New(version string, labels Labels) *Metrics {
 			"Attempts to fetch the JWKS used to verify client tokens. After a failure, the cached keys remain in use.", "result", "success", "failure"),
 		Reloads: f.counters("config_reloads_total",
 			"Configuration reloads by result. After a rejected reload, the previous configuration remains active.",
-			"result", ReloadSuccess, ReloadRejected, ReloadUnchanged),
+			"result", labels.Reloads...),
 		reloadRejected: f.gauge("config_last_reload_rejected", "Whether the latest configuration reload was rejected (1) or not (0)."),
 		actions: f.counters("operator_actions_total",
 			"Keys resolved or purged by operators. Each instance reads these from the shared audit log, so do not sum across instances.",
-			"action", "resolve", "purge"),
+			"action", labels.Actions...),
 	}
 	latency := f.histogram("store_duration_seconds",
 		"Latency of store operations in seconds, including failed operations.",

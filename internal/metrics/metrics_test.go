@@ -173,9 +173,9 @@ func TestEvents(t *testing.T) {
 		},
 		"reloads": {
 			func(m *metrics.Metrics, _ *metrics.Route) {
-				m.Reloads.Inc(metrics.ReloadSuccess)
-				m.Reloads.Inc(metrics.ReloadRejected)
-				m.Reloads.Inc(metrics.ReloadRejected)
+				m.Reloads.Inc("success")
+				m.Reloads.Inc("rejected")
+				m.Reloads.Inc("rejected")
 			},
 			map[string]float64{
 				"idemproxy_config_reloads_total{result=success}":  1,

@@ -12,18 +12,21 @@ import (
 	"idemproxy/internal/store/driver"
 )
 
-// Values of Action.Action.
+// An ActionKind says what an operator did. Its value is stored in the audit log.
+type ActionKind string
+
+// Kinds of actions.
 const (
-	ActionResolve     = "resolve"
-	ActionPurge       = "purge"
-	ActionAcknowledge = "acknowledge-loss"
+	ActionResolve     ActionKind = "resolve"
+	ActionPurge       ActionKind = "purge"
+	ActionAcknowledge ActionKind = "acknowledge-loss"
 )
 
 // An Action is an audit log entry that describes a change made by an operator.
 type Action struct {
 	Number int            `json:"number"` // sequence number, starting at 1
-	Action string         `json:"action"` // one of the Action constants
-	At     time.Time      `json:"at"`     // time of the change, according to the process that made it
+	Action ActionKind     `json:"action"`
+	At     time.Time      `json:"at"` // time of the change, according to the process that made it
 	By     string         `json:"by,omitempty"`
 	Keys   int            `json:"keys"`               // number of keys changed
 	ID     driver.ID      `json:"key_hash,omitempty"` // set if a single, explicitly named key was changed
