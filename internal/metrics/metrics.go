@@ -28,7 +28,7 @@ type Metrics struct {
 	notReady, storeDown, unacknowledgedLoss prometheus.Gauge
 	reloadRejected                          prometheus.Gauge
 	actions, jwksFetches                    *Counters
-	operations                              labelSet[operation]
+	operations                              labelSet[StoreOp, operation]
 	unresolved, unresolvedErrors            atomic.Pointer[scanResult]
 	errorsInARow                            atomic.Int64
 	usage                                   *prometheus.GaugeVec
@@ -96,8 +96,8 @@ func New(version string, labels Labels) *Metrics {
 		"Latency of store operations in seconds, including failed operations.",
 		[]float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5}, "op")
 	failures := f.counterVec("store_failures_total", "Failed store operations.", "op")
-	m.operations = newLabelSet(func(op string) operation {
-		return operation{latency.WithLabelValues(op), failures.WithLabelValues(op)}
+	m.operations = newLabelSet(func(op StoreOp) operation {
+		return operation{latency.WithLabelValues(string(op)), failures.WithLabelValues(string(op))}
 	}, OpClaim, OpRenew, OpComplete, OpRelease, OpGet, OpList, OpProbe, OpShared, OpPurge)
 	f.labels = prometheus.Labels{"version": version, "goversion": runtime.Version()}
 	f.gauge("build_info", "A constant 1, labeled with the idemproxy version and the Go version used to build it.").Set(1)
@@ -132,9 +132,8 @@ func (m *Metrics) Route(name string) *Route {
 	return r
 }
 
-// StoreOperation records the latency and result of a store operation. The op argument must be one
-// of the Op constants, such as OpClaim.
-func (m *Metrics) StoreOperation(op string, latency time.Duration, failed bool) {
+// StoreOperation records the latency and result of a store operation.
+func (m *Metrics) StoreOperation(op StoreOp, latency time.Duration, failed bool) {
 	o := m.operations.get(op)
 	o.latency.Observe(latency.Seconds())
 	if failed {

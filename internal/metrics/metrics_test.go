@@ -222,7 +222,7 @@ func TestUnknownLabelValuesAreCountedAsOther(t *testing.T) {
 	for _, foreign := range []string{"key-4711", "", "a\xff\n\"}", strings.Repeat("x", 10000)} {
 		r.Rejected(foreign, time.Millisecond)
 		r.UnknownOutcomes.Inc(foreign)
-		m.StoreOperation(foreign, time.Millisecond, true)
+		m.StoreOperation(metrics.StoreOp(foreign), time.Millisecond, true)
 	}
 	got := nonzeroSeries(t, m)
 	want := map[string]float64{

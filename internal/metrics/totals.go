@@ -56,7 +56,7 @@ func (m *Metrics) Totals() Totals {
 	totals.ErrorsInARow = m.errorsInARow.Load()
 	totals.UnmatchedKeys = counterValue(m.UnmatchedKeys)
 	for name, o := range m.operations.known {
-		totals.Store[name] = Timing{}.plus(o.latency)
+		totals.Store[string(name)] = Timing{}.plus(o.latency)
 	}
 
 	m.mu.Lock()

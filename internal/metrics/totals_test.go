@@ -49,7 +49,7 @@ func TestTotalsAgreeWithScrape(t *testing.T) {
 	if got := totals.Routes["payments"]; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v\nwant %+v", got, want)
 	}
-	if got := totals.Store[metrics.OpClaim]; got != (metrics.Timing{Count: 1, Seconds: 1}) {
+	if got := totals.Store["claim"]; got != (metrics.Timing{Count: 1, Seconds: 1}) {
 		t.Errorf("got the claims %+v, want one of a second", got)
 	}
 	if got := scraped["idemproxy_upstream_duration_seconds"]; len(got) != 1 || totals.Routes["idle"].Would != nil {
