@@ -8,8 +8,58 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
+// documentedBalancer returns nginx with the upstream block of the reverse proxy guide. Its first
+// server is the one that start is given.
+func documentedBalancer(t *testing.T, second string) otherProxy {
+	t.Helper()
+	o := documentedNginx(t)
+	block := strings.Replace(guideSnippet(t, "(?s)```nginx[^\n]*\n(upstream .*?)```"), "127.0.0.1:8081", second, 1)
+	o.config = strings.NewReplacer(
+		"upstream next {", block+"upstream next {",
+		"proxy_pass http://TO;", guideSnippet(t, "first line to `([^`]+)`"),
+	).Replace(o.config)
+	return o
+}
+
+// TestDocumentedNginxUpstream checks that two instances replay each other's responses, and that
+// either one can serve alone.
+func TestDocumentedNginxUpstream(t *testing.T) {
+	t.Parallel()
+	up := harness.NewUpstream(t, harness.Created)
+	config := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: harness.PaymentsRoute}
+	first, second := harness.Start(t, config), harness.Start(t, config)
+	from := testenv.FreeAddr()
+	documentedBalancer(t, second.Addr).start(t, from, first.Addr)
+
+	executions := 0
+	payTwice := func() {
+		t.Helper()
+		req := harness.Request{Key: harness.NewKey()}
+		original, err := harness.RoundTrip(from, req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		original.WantFresh(t, 201)
+
+		retry, err := harness.RoundTrip(from, req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		retry.WantReplayOf(t, original)
+		executions++
+		up.WantExecutions(t, executions)
+	}
+
+	payTwice()
+	first.Stop()
+	payTwice()
+	first.Relaunch()
+	second.Stop()
+	payTwice()
+}
+
 // Every instance gives the same 5xx for a key, so an nginx that retries it would eject them all.
-// The server option of the reverse proxy guide prevents that.
+// The upstream block of the reverse proxy guide prevents that.
 func TestNginxEjectsNoInstance(t *testing.T) {
 	t.Parallel()
 	// start returns a client of nginx, which balances two instances and retries their errors.
@@ -17,11 +67,8 @@ func TestNginxEjectsNoInstance(t *testing.T) {
 		up := harness.NewUpstream(t, first)
 		config := harness.Config{Store: harness.RedisStore(t), UpstreamURL: up.URL, Routes: harness.PaymentsRoute, Defaults: "in_flight: reject, in_flight_status: 503"}
 		p, other := harness.Start(t, config), harness.Start(t, config)
-		o, options := documentedNginx(t), guideSnippet(t, "nginx: add `([^`]+)` to each `server`")
-		o.config = strings.NewReplacer(
-			"server TO;", "server TO "+options+"; server "+other.Addr+" "+options+";",
-			"proxy_pass http://TO;", "proxy_pass http://next; proxy_next_upstream error http_500 http_503 non_idempotent;",
-		).Replace(o.config)
+		o := documentedBalancer(t, other.Addr)
+		o.config = strings.Replace(o.config, "location / {", "location / { proxy_next_upstream error http_500 http_503 non_idempotent;", 1)
 		from := testenv.FreeAddr()
 		o.start(t, from, p.Addr)
 		p.Addr = from
