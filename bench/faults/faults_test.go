@@ -15,7 +15,7 @@ import (
 )
 
 func TestDocumentsHaveMarkers(t *testing.T) {
-	for _, file := range []string{readme, guarantees, details} {
+	for _, file := range []string{readme, details} {
 		if _, _, err := cut("../../" + file); err != nil {
 			t.Error(err)
 		}
@@ -208,7 +208,7 @@ func TestReportFailsAndKeepsPages(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
-			pages := []string{readme, guarantees, details}
+			pages := []string{readme, details}
 			for _, page := range pages {
 				wantError(t, os.MkdirAll(filepath.Dir(page), 0o700), "")
 				wantError(t, os.WriteFile(page, []byte(begin+end), 0o600), "")

@@ -1,7 +1,7 @@
 // Command faults counts the operations of a retrying client that are duplicated or fail when
 // something breaks, with no proxy, behind Caddy, and behind idemproxy. With -write, it updates the
-// tables in README.md, docs/concepts/guarantees.md, and the README in this directory, which
-// describes the method and when the command fails.
+// tables in README.md and in the README in this directory, which describes the method and when the
+// command fails.
 package main
 
 import (
@@ -75,7 +75,7 @@ func main() {
 		var o options
 		flag.IntVar(&o.rounds, "rounds", 3, "number of outages in each cell")
 		flag.BoolVar(&o.short, "short", false, "run one outage or three spikes, without Caddy, the socket, the quiet site, and the second library, don't wait for leases to expire, and tolerate a busy machine")
-		flag.BoolVar(&o.write, "write", false, "update the tables in "+readme+", "+guarantees+" and "+details)
+		flag.BoolVar(&o.write, "write", false, "update the tables in "+readme+" and "+details)
 		flag.StringVar(&o.rows, "rows", "", "run only the rows whose titles contain this text")
 		flag.Parse()
 		err = run(ctx, o)
