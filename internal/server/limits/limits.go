@@ -132,6 +132,14 @@ func (r *Reservation) ResizeForStream(n int64) bool {
 	return true
 }
 
+// TryResizeForStream is like ResizeForStream, but never disconnects a stalled client.
+func (r *Reservation) TryResizeForStream(n int64) bool {
+	if n > r.bytes {
+		return r.tryGrow(growth{n: n - r.bytes, within: otherHalf})
+	}
+	return r.ResizeForStream(n)
+}
+
 // smallReservation is the size, in bytes, up to which a reservation has priority. Small
 // reservations do not queue and may exceed the limit by an eighth, so large bodies cannot lock them
 // out.

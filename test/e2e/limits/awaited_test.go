@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"idemproxy/test/e2e/harness"
 )
@@ -67,4 +68,52 @@ func TestDoubleClickBesidePaymentsWithScarceMemory(t *testing.T) {
 	}
 	up.WantExecutions(t, 1+payments)
 	p.AwaitMetrics(t, map[string]float64{"buffered_bytes": 0, "stalled_clients_disconnected_total": 0})
+}
+
+// The unread part of a double click's response would fit only if paused uploads were disconnected.
+func TestDoubleClickDisconnectsNoPausedUpload(t *testing.T) {
+	t.Parallel()
+	const uploads, rest = 15, 100
+	image := harness.RandomBody(1, 7*harness.MiB)
+	download := harness.NewGate(t)
+	up := harness.NewUpstream(t, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		if string(r.Body) == "image" {
+			download.Wait()
+			w.Header().Set("Content-Length", strconv.Itoa(len(image)))
+			_, _ = w.Write(image)
+		}
+	})
+	p := harness.Start(t, harness.Config{
+		Store: harness.RedisStore(t), UpstreamURL: up.URL, Limits: "max_buffered_bytes: 32MiB",
+		Routes: "  - {name: payments, path: /pay, in_flight: wait}",
+	})
+
+	paused := map[*harness.Conn]harness.Request{}
+	for range uploads {
+		upload := harness.Request{Key: harness.NewKey(), Body: strings.Repeat("x", 1_000_000)}
+		c, text := p.Dial(t), string(upload.Bytes())
+		c.Send(t, text[:len(text)-rest])
+		paused[c] = upload
+	}
+	p.AwaitMetricAtLeast(t, "idemproxy_buffered_bytes", uploads*1_000_000)
+	time.Sleep(1500 * time.Millisecond) // only a client that has stalled for a while is disconnected
+
+	click := harness.Request{Key: harness.NewKey(), Body: "image"}
+	first := p.Open(t, click)
+	_ = first.Conn.(*net.TCPConn).SetReadBuffer(64 << 10)
+	download.AwaitArrival(t)
+	second := p.StartWaiters(t, 1, click)[0]
+	download.Open()
+	<-second
+
+	for c, upload := range paused {
+		c.Send(t, strings.Repeat("x", rest))
+		if got, err := c.Reader.ReadResponse(upload); err != nil || got.Status != 200 {
+			t.Errorf("upload: got error %v and response %v, want 200", err, got)
+		}
+	}
+	if got, err := first.Reader.ReadResponse(click); err != nil || !bytes.Equal(got.Body, image) {
+		t.Errorf("first click: got error %v, want the whole image", err)
+	}
+	up.WantExecutions(t, 1+uploads)
 }
