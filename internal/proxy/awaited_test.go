@@ -146,6 +146,19 @@ func TestDoubleClickDeliversBothDownloads(t *testing.T) {
 	})
 }
 
+func TestDoubleClicksLeaveRoomForClientThatHasLeft(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(1 << 40))
+	withImageService(t, 8*mib, ruleFor("/images"), func(s *imageService) {
+		for _, key := range []string{"a", "b", "c", "d"} {
+			first := httptest.NewRecorder()
+			s.sendTwice(key, first)
+			s.wantWhole(first)
+		}
+		s.timeOut("k")
+		s.wantImage("k", true)
+	})
+}
+
 func TestDoubleClickSurvivesStoreFault(t *testing.T) {
 	for name, fault := range map[string]func() error{
 		"down": func() error { return errors.New("connection refused") },

@@ -45,8 +45,9 @@ type missedShare struct {
 }
 
 // reserve reserves as many bytes as it can, up to most, and returns their number. If fewer than
-// least are available, it reserves nothing.
-func (m *missedShare) reserve(store driver.Store, least, most int64) int64 {
+// least are available, it reserves nothing. A client that is still connected can't use the last
+// third of the limit, so that double clicks leave room for the clients that have really left.
+func (m *missedShare) reserve(store driver.Store, least, most int64, connected bool) int64 {
 	limit := int64(maxMissedTotal)
 	if meter, ok := store.(driver.Meter); ok {
 		for _, u := range meter.Usage() {
@@ -54,6 +55,9 @@ func (m *missedShare) reserve(store driver.Store, least, most int64) int64 {
 				limit = min(limit, (u.Max-u.Used)/freeSpaceParts)
 			}
 		}
+	}
+	if connected {
+		limit -= limit / 3
 	}
 
 	m.mu.Lock()
@@ -81,7 +85,8 @@ func (e *execution) reserveMissed(res *http.Response, read int) bool {
 	if !rule.ExceedsResponseLimit(size) || rule.MaxResponseBodySet || size > maxMissedResponse {
 		return false
 	}
-	if e.r.Context().Err() == nil && !e.claim.IsAwaited() {
+	connected := e.r.Context().Err() == nil
+	if connected && !e.claim.IsAwaited() {
 		return false
 	}
 
@@ -91,7 +96,7 @@ func (e *execution) reserveMissed(res *http.Response, read int) bool {
 	if res.ContentLength < 0 {
 		most = maxMissedResponse
 	}
-	e.missedBytes = e.proxy.missed.reserve(e.proxy.options.Store, size, most)
+	e.missedBytes = e.proxy.missed.reserve(e.proxy.options.Store, size, most, connected)
 	if e.missedBytes == 0 {
 		return false
 	}
