@@ -1,6 +1,7 @@
 package setting
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
@@ -13,6 +14,11 @@ func ReadCertPool(file string) (*x509.CertPool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load certificate authorities: %w", err)
 	}
+	// The pool would silently skip the last certificate of a bundle that is still being written.
+	if bytes.LastIndex(pem, []byte("-----BEGIN")) > bytes.LastIndex(pem, []byte("-----END")) {
+		return nil, fmt.Errorf("load certificate authorities: %s ends in the middle of a certificate", file)
+	}
+
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("load certificate authorities: %s contains no PEM certificate", file)

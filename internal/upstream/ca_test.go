@@ -15,6 +15,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -140,11 +141,15 @@ func TestCAFileIsReloaded(t *testing.T) {
 				t.Fatal("no session was resumed, so the test proves nothing about resumption")
 			}
 
-			u.writeCA([]byte("broken"))
-			testenv.Eventually(t, "a report", func() bool {
-				u.wantAll("broken file", true)
-				return u.reports.Load() > 0
-			})
+			halfWritten := slices.Concat(otherCA, renewedCA[:len(renewedCA)/2])
+			for _, broken := range [][]byte{[]byte("broken"), halfWritten} {
+				before := u.reports.Load()
+				u.writeCA(broken)
+				testenv.Eventually(t, "a report", func() bool {
+					u.wantAll("broken file", true)
+					return u.reports.Load() > before
+				})
+			}
 
 			u.writeCA(append(renewedCA, otherCA...))
 			testenv.Eventually(t, "the new file to apply", func() bool { return u.tryAll()["HTTP/1.1"] != nil })
