@@ -95,7 +95,7 @@ func TestDoubleClickDisconnectsNoPausedUpload(t *testing.T) {
 		c.Send(t, text[:len(text)-rest])
 		paused[c] = upload
 	}
-	p.AwaitMetricAtLeast(t, "idemproxy_buffered_bytes", uploads*1_000_000)
+	p.AwaitMetricAtLeast(t, "buffered_bytes", uploads*1_000_000)
 	time.Sleep(1500 * time.Millisecond) // only a client that has stalled for a while is disconnected
 
 	click := harness.Request{Key: harness.NewKey(), Body: "image"}
