@@ -44,7 +44,8 @@ func (s *Store) inheritRoster(ctx context.Context, master *redis.Client, info ma
 	}
 
 	s.shared.inherit.Do(func() {
-		if fields := strings.Fields(text); len(fields) > 1 {
+		// A server that has taken over may still have its predecessor's roster.
+		if fields := strings.Fields(text); len(fields) > 1 && fields[0] != predecessorOf(info, time.Time{}) {
 			s.stateOf(master).replicas.Inherit(semisync.Roster{ReplicationID: fields[0], Addresses: fields[1:]})
 			s.shared.exists.Store(true)
 		}

@@ -21,7 +21,9 @@ type server struct {
 func start(t *testing.T, replicas int) *server {
 	s := new(server)
 	s.prompt.Store(int64(replicas))
-	s.master.Observe(semisync.Status{RunID: "a", Replicas: replicas, HadReplica: replicas > 0})
+	s.master.Observe(semisync.Status{
+		RunID: "a", Replicas: replicas, HadReplica: replicas > 0, Roster: semisync.Roster{ReplicationID: promoted},
+	})
 	t.Cleanup(func() {
 		s.refuses.Store(true)
 		time.Sleep(time.Second)

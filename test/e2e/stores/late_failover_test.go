@@ -23,6 +23,8 @@ type shop struct {
 	up        *harness.Upstream
 	instances []*harness.Proxy
 	targets   []string // the paths that the clients share; "/pay" by default
+	// losesMarker is set if the test promotes a replica that lacks an instance's latest marker.
+	losesMarker bool
 
 	mu          sync.Mutex
 	payments    []harness.Request
@@ -111,7 +113,7 @@ func (s *shop) wantEachPaymentOnce(t *testing.T) {
 		t.Errorf("%d payments were rejected, the first with %s", len(s.rejections), s.rejections[0])
 	}
 	for _, p := range s.instances {
-		if losses := p.Metric(t, "idemproxy_store_data_loss_total"); losses > 0 {
+		if losses := p.Metric(t, "idemproxy_store_data_loss_total"); losses > 0 && !s.losesMarker {
 			t.Errorf("an instance has reported %v losses of data", losses)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -150,6 +151,52 @@ func TestReturningMasterAfterBrokenReplication(t *testing.T) {
 	s.wantEachPaymentOnce(t)
 }
 
+// The master comes back without the claims of the running payments, which only the replica has.
+func TestReturningMasterLacksRunningPayments(t *testing.T) {
+	t.Parallel()
+	e := startEndpointSet(t, 1)
+	s := startShop(t, e.store, 1, harness.PaymentsRoute)
+	s.pay(0)
+	e.replicaSet[0].Do("save")
+	gate := harness.NewGate(t)
+	s.up.SetHandler(harness.Gated(gate, harness.Created))
+	var clients sync.WaitGroup
+	for range 10 {
+		clients.Go(func() { s.pay(0) })
+		gate.AwaitArrival(t)
+	}
+
+	e.replicaSet[0].Kill()
+	e.promote()
+	e.replicaSet[0].Restart()
+	gate.Open()
+	harness.Eventually(t, "the records to reach the former master", func() bool {
+		return len(e.replicaSet[0].Client().Keys(t.Context(), e.store.Prefix+"[^.]*").Val()) == 11
+	})
+	e.move()
+	clients.Wait()
+	e.finish(t, s)
+	s.wantEachPaymentOnce(t)
+}
+
+// The replica follows the restarted master, and is promoted before the periodic check lists it.
+func TestReturningMasterIsFollowedBeforeThePromotion(t *testing.T) {
+	t.Parallel()
+	e := startEndpointSet(t, 1)
+	master := e.replicaSet[0]
+	s := startShop(t, e.store, 1, harness.PaymentsRoute)
+	s.pay(0)
+	awaitCheck(t, master)
+	master.Do("config", "set", "save", "3600 1") // saves a snapshot at the shutdown
+	master.Restart()
+	e.awaitSync(t, master)
+
+	e.promote()
+	s.payUntilSwitch(t, e.move)
+	e.finish(t, s)
+	s.wantEachPaymentOnce(t)
+}
+
 func TestReturningMasterAndNewInstance(t *testing.T) {
 	t.Parallel()
 	crash := func(data comeback) func(*testing.T, *endpointSet) {
@@ -247,7 +294,9 @@ func TestReturningMasterDuringSentinelFailover(t *testing.T) {
 
 		added = startShop(t, store, 1, harness.PaymentsRoute)
 		added.payUntilSwitch(t, func() {
-			harness.Poll(func() bool { return replica.Client().Do(t.Context(), "acl", "setuser", "default", "+info").Err() == nil })
+			harness.Poll(func() bool {
+				return replica.Client().Do(t.Context(), "acl", "setuser", "default", "+info").Err() == nil
+			})
 		})
 		awaitSentinels(t, []*testenv.RedisServer{sentinel}, replica)
 	})
@@ -378,6 +427,71 @@ func TestReturningMasterThatWasAReplica(t *testing.T) {
 	s.payDuring(t, func() { s.awaitReplicasBehind(t, 1) })
 	s.wantNo503(t)
 	s.instances[0].AwaitMetrics(t, map[string]float64{`store_failures_total{op="claim"}`: 0})
+	s.wantEachPaymentOnce(t)
+}
+
+// The replica restarts without reaching its master, and is promoted. It looks like a master that has
+// loaded a snapshot, but the connections must move to it.
+func TestRestartedReplicaIsPromoted(t *testing.T) {
+	t.Parallel()
+	e := startEndpointSet(t, 1)
+	replica, nowhere := e.replicaSet[1], fmt.Sprint(testenv.FreePort())
+	s := startShop(t, e.store, 1, harness.PaymentsRoute)
+	s.pay(0)
+	replica.Do("replicaof", "127.0.0.1", nowhere)
+	replica.Do("save")
+	replica.Restart("--replicaof", "127.0.0.1", nowhere)
+	e.promote()
+	e.move()
+
+	s.payDuring(t, func() { s.awaitReplicasBehind(t, 1) })
+	e.finish(t, s)
+	s.losesMarker = true
+	s.wantEachPaymentOnce(t)
+}
+
+// The first successor dies before the other replica follows it, and that one is promoted too.
+func TestSecondReplicaIsPromoted(t *testing.T) {
+	t.Parallel()
+	e := startEndpointSet(t, 2)
+	s := startShop(t, e.store, 1, harness.PaymentsRoute)
+	s.pay(0)
+	e.replicaSet[0].Kill()
+	e.promote()
+	e.move()
+	s.awaitReplicasBehind(t, 2)
+
+	e.replicaSet[2].Do("replicaof", "no", "one")
+	e.endpoint.Redirect(e.replicaSet[2].Addr())
+	e.replicaSet[1].Kill()
+	s.payDuring(t, func() {})
+	s.wantNo503(t)
+	s.losesMarker = true
+	s.wantEachPaymentOnce(t)
+}
+
+// An instance starts during a failback, and finds the roster from before the first failover. That
+// must not make it believe that its master has just taken over, and has no replica to wait for.
+func TestOutdatedSharedRosterIsIgnored(t *testing.T) {
+	t.Parallel()
+	e := startEndpointSet(t, 1)
+	first, second := e.replicaSet[0], e.replicaSet[1]
+	runEarlierInstance(t, e.store, first)
+	first.Do("failover")
+	awaitRole(t, second, "master")
+	e.awaitSync(t, second)
+	e.move()
+	first.Do("replicaof", "no", "one")
+
+	s := startShop(t, e.store, 1, harness.PaymentsRoute)
+	var client sync.WaitGroup
+	client.Go(func() { s.pay(0) })
+	harness.Eventually(t, "the former master to accept the claim", func() bool {
+		return len(second.Client().Keys(t.Context(), e.store.Prefix+"[^.]*").Val()) == 1
+	})
+	e.endpoint.Redirect(first.Addr())
+	client.Wait()
+	second.Kill()
 	s.wantEachPaymentOnce(t)
 }
 
