@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../internal/config/schema.json
-# A multi-tenant API. Clients are identified by verified tokens, so no client can use, read
-# or block another client's keys.
+# A multi-tenant API. Clients are identified by verified tokens, so no client can read
+# or use up another client's keys.
 #
 #   UPSTREAM_URL   the API
 #   OIDC_ISSUER    the identity provider, such as https://id.example.com

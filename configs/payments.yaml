@@ -40,7 +40,7 @@ defaults:
   docs_url: https://docs.example.com/payments/idempotency
 
 routes:
-  # A charge with an unknown outcome is held until an operator resolves it.
+  # The retries of a charge with an unknown outcome are blocked until an operator resolves it.
   - name: charges
     methods: [POST]
     path: /v1/payments

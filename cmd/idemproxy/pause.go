@@ -20,7 +20,7 @@ import (
 
 const pauseHelp = `Restart the upstream without failing requests.
 
-The proxy holds new requests, and waits for the running ones to finish. COMMAND then runs, and
+New requests wait while the proxy lets the running ones finish. COMMAND then runs, and
 the proxy resumes when the upstream is ready. If the running requests take longer than half of
 the --for duration, COMMAND is not run. Unguarded GET and HEAD requests are given only 5 seconds.
 

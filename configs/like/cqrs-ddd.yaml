@@ -2,7 +2,7 @@
 # Behaves like @cqrs-ddd/pipeline-idempotency with partitioned keys, whose options the comments name.
 # configs/like/README.md explains how to switch. There are three differences:
 #
-# - releaseOnError also releases the key after a timeout. The proxy holds the key if no response arrives.
+# - releaseOnError also releases the key after a timeout. The proxy leaves the key unresolved if no response arrives.
 # - After a crash, the library's lock remains until its TTL ends. The proxy reports an unknown outcome
 #   as soon as the lease expires.
 # - The library joins the parts of a key with ":", so "a:b" and "c" collide with "a" and "b:c". Here,

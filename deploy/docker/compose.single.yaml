@@ -37,7 +37,7 @@ services:
     stop_grace_period: 40s # longer than shutdown_grace, so that requests finish and are recorded
     restart: unless-stopped
 
-  # Redis syncs every write to the volume and never evicts a key. If it lost a key, a retry would
+  # Redis syncs every write to the volume and never evicts a key. If it forgot a key, a retry would
   # execute again. When Redis is full, new keys get 503. To size it, see docs/operations/stores.md#capacity.
   redis:
     image: redis:7-alpine

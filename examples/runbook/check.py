@@ -15,7 +15,7 @@ To adapt it, change the settings below, search(), and SEARCHES at the end of thi
   in their host or query string, such as ?action=refund. Without such a route, the export can't
   tell a payment from a refund, so check by hand.
 - Matches of error_if stay blank unless you add their cause to SELECTED. Do that only after you
-  have limited failed.csv to an outage, or the import frees the keys of old declines.
+  have limited failed.csv to an outage, or the import releases the keys of old declines.
 
 For another endpoint, import your answers first. Then repeat all three steps with its search.
 """
@@ -41,8 +41,8 @@ SELECTED = []                # ["200 error_if"], if failed.csv covers only an ou
 
 # The references of two such requests that succeeded, copied from the proxy's log. A search that
 # finds both doesn't lag, and doesn't stop at the newest page.
-EARLIER = "inv-0"            # from before the first failure
-KNOWN = "inv-99"             # from an hour after the last failure
+EARLIER = "inv-0"            # from before the first unresolved operation
+KNOWN = "inv-99"             # from an hour after the last unresolved operation
 
 
 def search(reference: str) -> list[str]:
@@ -168,11 +168,11 @@ def check(row: dict[str, str], uses: Counter[str]) -> tuple[str, str]:
 
 
 def prove_searches() -> None:
-    """Stops unless every search finds a success on each side of the failures."""
+    """Stops unless every search finds a success on each side of the unresolved operations."""
     if not SEARCHES:
         sys.exit("SEARCHES is empty. Add a search of each system that the request changes.")
     if EARLIER == KNOWN:
-        sys.exit("EARLIER and KNOWN must differ: one is from before the failures, and one from after them.")
+        sys.exit("EARLIER and KNOWN must differ: one is from before the unresolved operations, and one from after them.")
     for find in SEARCHES:
         for reference in EARLIER, KNOWN:
             found = find(reference)
@@ -196,7 +196,7 @@ def main() -> None:
             print(row["reference"], row["cause"], row["outcome"] or "left blank: " + reason)
             out.writerow(row)
     if len(all_rows) > len(rows):
-        print(len(all_rows) - len(rows), "failed keys are not in failed.csv. Export them when they are old enough.")
+        print(len(all_rows) - len(rows), "unresolved or declined keys are not in failed.csv. Export them when they are old enough.")
 
 
 # One function for each system that the request changes, such as your service and its payment provider.

@@ -36,7 +36,7 @@ func entries() [][2]string {
 		{"bypasses_total", "If these requests come from your sender, its events are [not deduplicated](../guides/webhooks.md)."},
 		{"in_flight"},
 		{"clients_gone_total", "An increase suggests that client timeouts are shorter than the upstream's latency."},
-		{"# Failed operations"},
+		{"# Unresolved operations"},
 		{"unresolved_errors", "[Resolve each key](../operations/unknown-outcomes.md) before its `ttl` expires."},
 		{"unresolved_errors_scan_timestamp_seconds"},
 		{"unresolved_keys", "Keys of a route that is no longer configured are counted under `route=\"\"`."},

@@ -31,7 +31,7 @@ type scanResult struct {
 
 var (
 	unresolvedDesc = prometheus.NewDesc("idemproxy_unresolved_keys",
-		"Keys held because their outcome is unknown, including those of crashed instances, as of the latest scan of the store. "+
+		"Keys that are unresolved because their outcome is unknown, including those of crashed instances, as of the latest scan of the store. "+
 			"Absent until a scan has finished. Instances that share a store report the same value, so aggregate with max.", []string{"route"}, nil)
 	oldestDesc = prometheus.NewDesc("idemproxy_oldest_unresolved_key_age_seconds",
 		"Seconds since the outcome of the oldest key in idemproxy_unresolved_keys became unknown, or 0 if there is no such key.", []string{"route"}, nil)

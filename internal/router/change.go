@@ -126,5 +126,5 @@ func (c Change) remedy() string {
 			discard += fmt.Sprintf(". To delete route %q, first deploy it with the key settings and version of route %q", old, next)
 		}
 	}
-	return fmt.Sprintf("To keep the keys, %s. To discard them, %s. If you have sent only test requests, a new version is harmless. Otherwise, it lets completed and held keys run again, so first read %s", keep, discard, procedure)
+	return fmt.Sprintf("To keep the keys, %s. To discard them, %s. If you have sent only test requests, a new version is harmless. Otherwise, it lets completed and unresolved keys run again, so first read %s", keep, discard, procedure)
 }

@@ -148,9 +148,9 @@ func checkResolvable(state dedup.KeyState, key KeyRef, hasResponse bool) error {
 	case state == dedup.KeyUnknown && !key.isRecordedError():
 		return nil
 	case state == dedup.KeyCompleted && !key.isRecordedError() && *key.Cause != "":
-		return fmt.Errorf("cause: must be the exported status of a recorded error, such as 500, not %q; in a script or a spreadsheet, read the column as text; if the request succeeded, clear the row's outcome", *key.Cause)
+		return fmt.Errorf("cause: must be the exported status of a server error or a decline, such as 500, not %q; in a script or a spreadsheet, read the column as text; if the request succeeded, clear the row's outcome", *key.Cause)
 	case state != dedup.KeyCompleted || !key.isRecordedError():
-		return errors.New("state: only unknown outcomes and recorded errors can be resolved, as `keys list --failed --csv` exports them; clear the row's outcome")
+		return errors.New("state: only unresolved operations and declines can be resolved, as `keys list --failed --csv` exports them; clear the row's outcome")
 	case hasResponse:
 		return errors.New("response_status: " + noResponseForError + "; clear the row's response columns")
 	default:

@@ -1,4 +1,4 @@
-// The lists of in-flight requests and of failed operations, which can be searched and resolved
+// The lists of in-flight requests and of unresolved operations, which can be searched and resolved
 // in bulk.
 
 import { initDialog } from "./dialog.js";
@@ -140,7 +140,7 @@ function options(select, names) {
   select.value = value;
 }
 
-// showTotals shows the number of failed operations for each route, by cause.
+// showTotals shows the number of unresolved operations for each route, by cause.
 function showTotals(groups) {
   const routes = Map.groupBy(groups, (group) => group.route);
   const describe = (group) => count(group.count) + (group.state === "completed" ? " with status " : " ") + describeCause(group);
@@ -173,8 +173,8 @@ function showErrorScan({ n, declines, asOf, declinesAsOf, current, running, page
 
   if (declinesAsOf) sentences.push(plural(declines, "decline") + " as of " + formatTime(declinesAsOf) + ".");
   if (!asOf || !declinesAsOf) {
-    const progress = "Scanning for recorded errors: " + count(n + declines) + " found in " + plural(pages, "page") + " of keys so far.";
-    sentences.push(running ? progress : "The list of recorded errors is incomplete.");
+    const progress = "Scanning for server errors and declines: " + count(n + declines) + " found in " + plural(pages, "page") + " of keys so far.";
+    sentences.push(running ? progress : "The list of server errors and declines is incomplete.");
   }
   setText(byId("errors-note"), sentences.filter(Boolean).join(" "));
   byId("errors-note").dataset.tone = error ? "bad" : "";
@@ -294,7 +294,7 @@ export async function listKeys(isDue) {
 export function reportForgotten() {
   const groups = [...groupsOf("unknown"), ...errorGroups()];
   const failed = groups.filter((group) => !group.declined);
-  const including = total(failed) > 0 ? ", including " + plural(total(failed), "failed operation") + " that nobody had resolved" : "";
+  const including = total(failed) > 0 ? ", including " + plural(total(failed), "unresolved operation") : "";
   const message = "The proxy restarted at " + formatTime(Date.parse(proxy.status().started)) + ". Its memory store has forgotten all keys"
     + including + ". Their retries are executed again, so look for duplicates.";
   newReport(byId("forgotten"), { takesFocus: false }).show("warn", message, oldest(failed).map((key) => ({ key })));

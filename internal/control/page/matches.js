@@ -31,7 +31,7 @@ function matchNote({ found, wanted, missing, inexact }, { shown, all, scanned })
   if (shown > 0) return missing.length + inexact.length > 0 ? "No key has exactly this reference, request ID or hash. These keys contain the text." : "";
   if (found.length > 0 && wanted.length > 0) return "The filters hide " + plural(found.length, "matching key") + ".";
   if (all === 0 && wanted.length === 0) return "";
-  return scanned ? "None of these keys match. A key that has failed since the scan may be missing." : "No match so far, but not all keys have been searched.";
+  return scanned ? "None of these keys match. A key that has become unresolved since the scan may be missing." : "No match so far, but not all keys have been searched.";
 }
 
 // showValues shows the number of values, and lists them on request.

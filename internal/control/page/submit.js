@@ -25,7 +25,7 @@ export function forgetKeys(keys) {
 // stateRemark describes the current version of a key that the operator saw as old.
 function stateRemark(old, k) {
   if (sameVersion(old, k)) return "unchanged so far.";
-  if (recordedError(k)) return "now has a new recorded error (" + recordedError(k) + "). Check it again.";
+  if (recordedError(k)) return "now has a new server error or decline (" + recordedError(k) + "). Check it again.";
   switch (k.state) {
     case "free":
       return "now released or expired. Its next request will be executed.";

@@ -1,4 +1,4 @@
-// The boxes of the summary, and the line above them that says whether any failure blocks a retry.
+// The boxes of the summary, and the line above them that says whether any operation is unresolved.
 
 import { byId, count, element, formatDuration, formatTime, plural, setText } from "./format.js";
 
@@ -21,7 +21,7 @@ export function showStat(id, title, value, unit, tone) {
   return box;
 }
 
-// showLink sets the link from a box to the failed operations. Without text, it has none.
+// showLink sets the link from a box to the unresolved operations. Without text, it has none.
 function showLink(box, text) {
   const link = box.querySelector("a") || box.querySelector("dd").appendChild(element("a"));
   link.href = "#unknown";
@@ -37,7 +37,7 @@ function atLeast(n, current) {
 
 // lostKeys says why the store may lack keys that nobody has resolved, or returns "".
 function lostKeys(status) {
-  if (status.conditions.some((t) => t.code === "data_loss")) return "some may be lost";
+  if (status.conditions.some((t) => t.code === "data_loss")) return "some may be forgotten";
   return byId("forgotten").hasChildNodes() ? "earlier ones forgotten" : "";
 }
 
@@ -54,33 +54,33 @@ function showErrors({ n, declines, current, asOf, declinesAsOf, running }, lost,
   let unit = asOf ? "out of date" : "incomplete";
   if (current) unit = lost || age(asOf);
   else if (running) unit = "scanning";
-  const box = showStat("errors", "Recorded errors", atLeast(n, current), unit, n > 0 || lost ? "bad" : "");
+  const box = showStat("errors", "Server errors", atLeast(n, current), unit, n > 0 || lost ? "bad" : "");
   showLink(box, n > 0 ? "resolve" : "");
   showStat("declines", "Declines (4xx)", atLeast(declines, declinesAsOf), declinesAsOf ? age(declinesAsOf) : running ? "scanning" : "incomplete");
 }
 
 // verdict returns a tone, a headline and any details.
 function verdict(status, { unknown, errors, now, unreachable, stalled }) {
-  if (unreachable) return ["neutral", "Failures can't be checked until the proxy responds."];
+  if (unreachable) return ["neutral", "Unresolved operations can't be checked until the proxy responds."];
   const n = unknown.n + errors.n;
   const storeFails = stalled || unknown.error || errors.failed || status.conditions.some((t) => t.code === "store");
   const current = unknown.current && errors.current && !storeFails;
   if (n > 0) {
     const blocks = n === 1 ? " blocks its retries." : " block their retries.";
-    return ["bad", (current ? "" : "At least ") + plural(n, "failed operation") + blocks];
+    return ["bad", (current ? "" : "At least ") + plural(n, "unresolved operation") + blocks];
   }
-  if (lostKeys(status)) return ["warn", "No failure is listed, but the store has lost keys."];
-  if (storeFails) return ["warn", "Can't be checked.", "The store doesn't list its keys, so failures may be blocking retries."];
-  if (!current || !unknown.rechecked || !errors.rechecked) return ["neutral", "Not all keys have been checked for failures yet."];
+  if (lostKeys(status)) return ["warn", "No unresolved operation is listed, but the store has forgotten keys."];
+  if (storeFails) return ["warn", "Can't be checked.", "The store doesn't list its keys, so there may be unresolved operations."];
+  if (!current || !unknown.rechecked || !errors.rechecked) return ["neutral", "Not all keys have been checked for unresolved operations yet."];
 
-  const clear = "No failure blocks a retry.";
+  const clear = "No operation is unresolved.";
   if (status.store.type === "file") return ["good", "All clear.", clear];
   if (status.store.type === "memory") {
     return ["good", "All clear.", clear + " The memory store has forgotten any keys from before " + formatTime(Date.parse(status.started)) + "."];
   }
   const asOf = Math.min(unknown.asOf, errors.asOf);
   const tone = now - asOf < allClearLifetime ? "good" : "neutral";
-  return [tone, "All clear as of " + formatTime(asOf) + ".", "None of the failures found by then still blocks a retry."];
+  return [tone, "All clear as of " + formatTime(asOf) + ".", "None of the operations found by then is still unresolved."];
 }
 
 // showBlocked shows what is left to do. The fields unknown and errors of work each have a count n,

@@ -176,7 +176,7 @@ func TestInterruptedErrorScan(t *testing.T) {
 	b.waitText("#errors-note", "found in 2 pages of keys so far")
 	b.screenshot("scanning")
 	b.click("#load-errors")
-	b.waitText("#errors-note", "The scan was stopped. The list of recorded errors is incomplete.")
+	b.waitText("#errors-note", "The scan was stopped. The list of server errors and declines is incomplete.")
 	b.fill("#search", "absent")
 	b.waitText("#match-note", "not all keys have been searched")
 
@@ -209,7 +209,7 @@ func TestUnfinishedScanEndsAllClear(t *testing.T) {
 		};
 		true;
 	}`)
-	b.waitText("#verdict[data-tone=bad]", "1 failed operation blocks")
+	b.waitText("#verdict[data-tone=bad]", "1 unresolved operation blocks")
 }
 
 // The search finds a recorded error that the scan had to drop from a long list.

@@ -151,7 +151,7 @@ func TestRecoveryWarnings(t *testing.T) {
 	b := open(t, p.control, "/", unauthorized)
 	b.signIn()
 	p.mustSend(t, 200, "/orders", "order-1", "{}")
-	b.waitText("#notices", "held instead of resent")
+	b.waitText("#notices", "unresolved instead of resent")
 	for n := 0; !js[bool](b, "document.querySelector('#notices').innerText.includes('lookup has been failing')"); n++ {
 		if n == 300 { // five checks take 50 seconds
 			t.Fatal("the page does not warn about the lookup")

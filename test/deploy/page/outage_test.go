@@ -82,10 +82,10 @@ func TestDataLoss(t *testing.T) {
 		t.Fatal("the proxy wrote no marker")
 	}
 	redis.Do("FLUSHALL")
-	b.waitText("#health", "data lost")
+	b.waitText("#health", "data loss")
 	b.waitText("#notices > [data-tone=bad]", "every key written before")
-	b.waitText("#summary-unknown", "some may be lost")
-	b.waitText("#verdict", "the store has lost keys")
+	b.waitText("#summary-unknown", "some may be forgotten")
+	b.waitText("#verdict", "the store has forgotten keys")
 	b.click("#acknowledge")
 	b.click("#confirm-yes")
 	b.waitText("#health", "serving")

@@ -143,7 +143,7 @@ func (b *tab) checkNames(t *testing.T) {
 		}
 	}
 	for _, want := range []string{
-		"heading idemproxy", "heading Traffic", "heading payments", "region Traffic", "region Look up a key", "region Failed operations", "region In flight", "region Summary",
+		"heading idemproxy", "heading Traffic", "heading payments", "region Traffic", "region Look up a key", "region Unresolved operations", "region In flight", "region Summary",
 		"textbox The key_hash from an error response or a log line", "button Sign out",
 		"rowheader executed", "columnheader Per sec.",
 	} {

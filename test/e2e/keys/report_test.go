@@ -246,7 +246,7 @@ func (t *trial) retry(fault string, session int) {
 	case n == 0 && t.report.Level == "exactly once":
 		t.require("never resent", statesChange(never, first, retry))
 	case n == 0 && fault == "503":
-		t.require("held after 503", states(never, "outcome is unknown", "held"))
+		t.require("unresolved after 503", states(never, "outcome is unknown", "unresolved"))
 	case n == 0:
 		t.require("lost after "+fault, states(never, "gets an error", fault))
 	}

@@ -145,7 +145,7 @@ func TestResolveRecordedErrors(t *testing.T) {
 			t.Fatalf("got the causes %s", got)
 		}
 		table.mark("ran", "executed", "201")
-		wantOutput(t, table.resolve(t, p, 2), "nothing was changed", "a recorded error can't be replaced with a response")
+		wantOutput(t, table.resolve(t, p, 2), "nothing was changed", "a server error or a decline can't be replaced with a response")
 		table.mark("ran", "executed", "")
 		for _, reference := range []string{"free", "denied", "crashed", "unknown", "again", "repaired"} {
 			table.mark(reference, "not-executed")

@@ -295,7 +295,7 @@ func TestChangedKeySettings(t *testing.T) {
 		req := harness.Request{Key: harness.NewKey()}
 		old.Send(t, req).WantFresh(t, 201)
 		awaitCheckFails(t, with(scoped))
-		wantCheck(t, with(", identity_header: X-Account"), 2, "routes[0].identity_header", `route "payments"`, "completed and held keys run again")
+		wantCheck(t, with(", identity_header: X-Account"), 2, "routes[0].identity_header", `route "payments"`, "completed and unresolved keys run again")
 		wantCheck(t, with(versioned), 0)
 
 		wantStartRejected(t, with(scoped), "routes[0].scope_by_route", "restore the earlier scope_by_route", "store.key_prefix")

@@ -19,7 +19,7 @@ func newAcknowledgeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "acknowledge-loss",
 		Short: "Clear the data loss condition on all instances",
-		Long: `Clear the data loss condition on all instances. The lost keys are not recovered, so their
+		Long: `Clear the data loss condition on all instances. The forgotten keys are not recovered, so their
 retries execute again.
 
 If PostgreSQL has lost the table, the command creates it, unless store.postgres.auto_migrate

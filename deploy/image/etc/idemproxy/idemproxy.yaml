@@ -11,7 +11,7 @@ upstream:
 #   a JWT                IDEMPROXY_DEFAULTS_IDENTITY_JWT_CLAIM=sub, with …_JWT_JWKS_URL, …_JWT_ISSUER and …_JWT_AUDIENCE
 #   an API key           IDEMPROXY_DEFAULTS_IDENTITY_HEADER=Authorization and IDEMPROXY_DEFAULTS_IDENTITY_PERMANENT=true
 # It also fails until IDEMPROXY_UPSTREAM_HEALTH_PATH names a path that reads your database (docs/guides/health-path.md).
-# IDEMPROXY_DEFAULTS_REFERENCE_JSON=/order_id names a field that finds a failed operation in your database. It is logged.
+# IDEMPROXY_DEFAULTS_REFERENCE_JSON=/order_id names a field that finds an unresolved operation in your database. It is logged.
 # For at least once (docs/concepts/guarantees.md#choose-a-policy), set IDEMPROXY_DEFAULTS_ON_UNKNOWN_OUTCOME=at-least-once.
 # IDEMPROXY_UPSTREAM_CAPACITY=8 makes a spike wait.
 # A request with a key gets 413 if its body exceeds IDEMPROXY_DEFAULTS_MAX_REQUEST_BODY, which is 10MiB by default.
