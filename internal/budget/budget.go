@@ -42,8 +42,9 @@ const LargeEntry = mib
 // LargeOperations returns how many store operations with a large entry may run concurrently, and
 // likewise how many large bodies may be parsed. No other limit counts the copies that they make.
 //
-// A 128 MiB container examines 4 responses above 4 KiB at a time for release_if and error_if, and 2
-// more above 64 KiB. Further responses wait, and keep their claims.
+// In a 128 MiB container, the result is 2. The same limit applies to the responses above 64 KiB
+// that are examined for release_if and error_if, and MediumParsers to those above 4 KiB. Further
+// responses wait, and keep their claims.
 func (l Limit) LargeOperations() int { return int(min(max(l/(48*mib), 2), 1024)) }
 
 // MediumParsers returns how many requests with a body of up to 64 KiB may be parsed concurrently.

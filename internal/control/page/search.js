@@ -89,7 +89,7 @@ export function newSearch(input) {
   }
 
   return {
-    // A scan must keep every key that the text names for run, but only some of those that it resembles.
+    // A scan must keep every key that the text names, but may drop those that the text only resembles.
     names: (k) => identifiers(k).some((id) => folded.has(fold(id)) || !itemsWith(id, mayBeTruncated(id)).next().done),
     resembles: (k) => contains(k) || isCutFrom(k),
 

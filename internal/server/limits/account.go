@@ -20,8 +20,8 @@ type Share int64
 
 // The shares, in order of increasing priority.
 //
-// A request with many cookies counts as costly. Those with more than 500 also have a common limit,
-// of about 45,000 cookies for each 128 MiB of memory, beyond which they get 503.
+// ShareCostly includes the requests with many cookies. Those with more than 500 also have a common
+// limit, of about 45,000 cookies for each 128 MiB of memory, beyond which they get 503.
 const (
 	ShareUnguarded  Share = 8
 	ShareCostly     Share = 7 // possibly guarded requests that are unusually large or that wait

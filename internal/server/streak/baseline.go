@@ -28,8 +28,9 @@ func (b *baseline) add(sent time.Time, errors int) {
 	b.latest = now
 
 	// A long gap counts only when it recurs. Otherwise, one lull, such as a night, would outweigh
-	// thousands of successes, and hide the next outage. Judging by the longest recent silence
-	// instead would let a visitor who first succeeds get honest keys rejected.
+	// thousands of successes, and hide the next outage. The longest recent silence would not do
+	// either, because a visitor who sends successes and then 500s could get the keys of other
+	// clients rejected.
 	gap := min(elapsed, b.longestGap)
 	b.longestGap = max(elapsed, b.longestGap*(1-1.0/maxSuccesses))
 
