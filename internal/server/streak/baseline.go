@@ -10,7 +10,8 @@ const (
 	minSuccesses = 3   // fewer don't make a baseline
 )
 
-// A baseline describes the usual traffic. It holds moving averages over the latest successes.
+// A baseline describes the usual traffic. It holds moving averages over the latest successes. A new
+// instance with fewer than minSuccesses has none, so a streak there spares every waiting key.
 type baseline struct {
 	successes int // at most maxSuccesses
 	latest    time.Time
