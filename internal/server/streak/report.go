@@ -34,7 +34,7 @@ func (t *Tracker) report(s *streak, probeFails bool) {
 func (t *Tracker) reportEnd(s *streak) {
 	if s.isReported {
 		t.log.Warn("streak of 500s ended", zap.Int("failed", s.length), zap.Duration("lasted", time.Since(s.began)),
-			zap.String("hint", "retries of the failed operations are blocked until you resolve them; "+
+			zap.String("hint", "these operations are unresolved, so the proxy blocks their retries until you resolve them; "+
 				"list them with `idemproxy keys list --failed -c FILE`"))
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // missingIndex is the advice for a table that lacks a partial index.
-const missingIndex = "the PostgreSQL table lacks an index, so listing and counting failed keys reads far more rows than it needs. " +
+const missingIndex = "the PostgreSQL table lacks an index, so listing and counting unresolved keys reads far more rows than it needs. " +
 	"The proxy adds the index if auto_migrate is on and its user owns the table; " +
 	"otherwise, `idemproxy schema postgres` shows how to add it without blocking requests"
 
