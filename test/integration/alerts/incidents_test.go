@@ -17,6 +17,7 @@ type incident struct {
 	constants      []string // always 1
 	failsOnce      bool     // only the incident's first request fails
 	stopsInstances bool
+	recurs         bool // requests fail only in the first minute of every five
 	// On a quiet site, a restart leaves two minutes without a failed request. An alert that has
 	// only a window of that length then ends, and fires again because the incident goes on. A
 	// longer window would make more incidents page after their end.
@@ -64,7 +65,7 @@ var incidents = []incident{
 		name:    "the upstream is down",
 		healthy: []string{executed},
 		failing: []string{rejects("upstream_unreachable")},
-		want:    wants{"IdemproxyUpstreamDown": {from: 20 * minute, begins: 6 * minute, ends: 3 * minute}},
+		want:    wants{"IdemproxyUpstreamDown": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute}},
 	},
 	{
 		name:    "the store is down",
@@ -89,7 +90,7 @@ var incidents = []incident{
 		failing: []string{failed, resets},
 		gauges:  []string{unresolved},
 		want: wants{
-			"IdemproxyManyUnknownOutcomes": {from: 20 * minute, begins: 6 * minute, ends: 2 * minute},
+			"IdemproxyManyUnknownOutcomes": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute},
 			"IdemproxyUnknownOutcome":      {begins: interval, ends: 5 * minute},
 		},
 	},
@@ -117,14 +118,14 @@ var incidents = []incident{
 		name:           "the proxy is overloaded",
 		repeatsIfQuiet: true,
 		failing:        []string{rejects("overloaded")},
-		want:           wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 2 * minute}},
+		want:           wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute}},
 	},
 	{
 		name:           "clients give up in the backlog",
 		repeatsIfQuiet: true,
 		healthy:        []string{executed},
 		failing:        []string{rejected, `waits_total{route="pay",reason="backlog",result="gave_up"}`},
-		want:           wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 2 * minute}},
+		want:           wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute}},
 	},
 	{
 		name:    "tokens can't be verified",
@@ -182,6 +183,21 @@ func TestIncidents(t *testing.T) {
 				t.Errorf("%s fired from %v to %v after the incident began, want silence", alert, f.first-start, f.last-start)
 			}
 		})
+	}
+}
+
+// No single outage of a crash loop lasts long enough to page.
+func TestRecurringIncidentsPage(t *testing.T) {
+	alerts := []string{"IdemproxyUpstreamDown", "IdemproxyOverloaded", "IdemproxyManyUnknownOutcomes"}
+	var all []scenario
+	for _, failing := range [][]string{{rejects("upstream_unreachable")}, {rejects("overloaded")}, {failed, resets}} {
+		in := incident{healthy: []string{executed}, failing: failing, recurs: true}
+		all = append(all, scenario{incident: in, length: len(durations) - 1, gap: busy, instances: 3})
+	}
+	for i, got := range evaluate(t, all) {
+		if f, fired := got[alerts[i]]; !fired || f.first > start+16*minute || f.wasInterrupted() {
+			t.Errorf("%s: got %+v, want it to fire once, within 16 minutes of %v", alerts[i], f, start)
+		}
 	}
 }
 

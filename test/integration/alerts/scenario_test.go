@@ -130,6 +130,8 @@ func (s scenario) countedAt(at time.Duration) []string {
 	switch {
 	case s.isDown(at):
 		return nil
+	case s.recurs && (at-start)%(5*time.Minute) >= time.Minute:
+		return s.healthy
 	case at == start, s.isOngoing(at) && !s.failsOnce:
 		return s.failing
 	default:
