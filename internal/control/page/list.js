@@ -10,12 +10,12 @@ const maxPhrase = 1024; // characters; more than the words of any stored identif
 const edge = /[\s\p{Cf}\p{Quotation_Mark}`,;]/u.source;
 const wrapping = new RegExp(`^${edge}+|(?<!${edge})${edge}+$`, "gu");
 
-// parseArray returns the elements of a JSON array of strings and numbers, or else undefined. Numbers
-// keep their digits, which a float would round.
+// parseArray returns the text of each element of a JSON array, or else undefined. Numbers keep their
+// digits, which a float would round.
 function parseArray(text) {
   try {
     const array = JSON.parse(text, (_, value, { source }) => (typeof value === "number" ? source : value ?? ""));
-    return Array.isArray(array) && array.every((value) => typeof value === "string") ? array : undefined;
+    return Array.isArray(array) ? array.map((value) => (typeof value === "string" ? value : JSON.stringify(value))) : undefined;
   } catch {
     return undefined;
   }
@@ -31,6 +31,9 @@ export function parseList(text) {
     : text.split("\n").map((line, i) => ({ position: "Line " + (i + 1), written: line.trim(), value: line.replace(wrapping, "") }));
   return { isArray: array !== undefined, items: items.filter(({ value }) => !/^[[\]]?$/.test(value)) };
 }
+
+// isRow reports whether an item has the separators of a table's row or of a JSON value.
+export const isRow = ({ value }) => /[,;|\t{}]/.test(value);
 
 const month = "(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)";
 const utf8Tail = "[\u0080-\u00bf\u2013-\u203aŒœŠšŸŽžƒˆ˜€™]"; // a continuation byte, read as Windows-1252

@@ -2,7 +2,7 @@
 // percent-encoded, unprintable characters are replaced, and long values are truncated.
 
 import { decodePath } from "./format.js";
-import { damageOf, indexWords, parseList } from "./list.js";
+import { damageOf, indexWords, isRow, parseList } from "./list.js";
 
 // The proxy truncates request IDs at 128 bytes, and references and paths at about twice that.
 const shortestTruncated = 125;
@@ -71,7 +71,11 @@ export function newSearch(input) {
       if (item) return { item, identifier };
     }
     const item = damaged.find(isUnmatched);
-    return item && { item, damage: damageOf(item) };
+    if (item) return { item, damage: damageOf(item) };
+
+    // A table may lack the column with the references, or have them in another form.
+    const isTable = items.length > 0 && items.every((row) => isRow(row) && isUnmatched(row));
+    return isTable ? { item: items[0], damage: "looks like a row of a table" } : undefined;
   }
 
   function searchList(keys) {

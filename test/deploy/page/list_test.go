@@ -128,6 +128,7 @@ func TestListIsRejected(t *testing.T) {
 	for _, list := range []string{
 		"1001, 1002", "1001 1002", "1001\t1002", "['inv-1', 'inv-2']", `["inv-1, inv-2"]`, `["inv-1","inv-2"`,
 		`[{"id":"inv-1","amount":1999}]`, "[\n {\n  \"id\": \"inv-1\"\n }\n]", `{"data":["inv-1"]}`,
+		"[\n [\n  1001,\n  1002\n ]\n]", "id,amount,status\nch_1,1999,succeeded", "ch_1,order_1001,succeeded",
 		`["` + longReference + `","inv-1"]`, longReference + ", inv-1",
 	} {
 		b.paste("#search", list)
