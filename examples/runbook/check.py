@@ -33,6 +33,7 @@ import urllib.parse
 import urllib.request
 from collections import Counter
 from collections.abc import Callable
+from datetime import datetime, timedelta
 
 REQUEST = r"POST /payments"  # the requests whose effect search() finds; with an ID: r"POST /orders/[^/]+/pay"
 ROUTE = None                 # the name of their route, if other operations have the same path
@@ -43,6 +44,7 @@ SELECTED = []                # ["200 error_if"], if failed.csv covers only an ou
 # finds both doesn't lag, and doesn't stop at the newest page.
 EARLIER = "inv-0"            # from before the first unresolved operation
 KNOWN = "inv-99"             # from an hour after the last unresolved operation
+PERIOD = None                # with exported(), their times in the log: ("2027-01-09T10:00:00Z", "2027-01-09T13:30:00Z")
 
 
 def search(reference: str) -> list[str]:
@@ -57,6 +59,9 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
     The search finds a reference if it has exactly one row, whose status column has a value in paid.
     It returns nothing only if no row has the reference, even in another spelling.
     """
+    if not PERIOD:
+        sys.exit(f"Set PERIOD to the times of EARLIER and KNOWN, because {file} proves nothing about other times.")
+
     results: dict[str, list[str]] = {}
     phrases: list[tuple[str, int]] = []  # the words of a cell from each word on, and its line
     converted = ""
@@ -143,6 +148,13 @@ def read(file: str, required: list[str]) -> tuple[dict[int, dict[str, str]], lis
     return {line: dict(zip(columns, cells)) for line, cells in records.items()}, columns
 
 
+def parse_time(text: str) -> datetime:
+    try:
+        return datetime.strptime(re.sub(r"\.\d+", "", text.strip()), "%Y-%m-%dT%H:%M:%S%z")
+    except ValueError:
+        sys.exit(f"{text!r} is not a time like 2027-01-09T10:00:00Z. Check PERIOD, and the column 'since' of failed.csv.")
+
+
 def check(row: dict[str, str], uses: Counter[str]) -> tuple[str, str]:
     """Returns the row's outcome, or an empty one and the reason."""
     reference, cause = row["reference"], row["cause"]
@@ -156,6 +168,8 @@ def check(row: dict[str, str], uses: Counter[str]) -> tuple[str, str]:
         return "", "its reference is missing or inexact"
     if uses[reference] != 1:
         return "", f"all.csv has {uses[reference]} keys with its reference"
+    if PERIOD and not parse_time(PERIOD[0]) <= parse_time(row["since"]) <= parse_time(PERIOD[1]) - timedelta(hours=1):
+        return "", "it is from before EARLIER, or less than an hour before KNOWN"
     try:
         found = [find(reference) for find in SEARCHES]
     except Exception as error:
@@ -184,7 +198,7 @@ def prove_searches() -> None:
 def main() -> None:
     sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack a reference's characters
     prove_searches()
-    rows, columns = read("failed.csv", ["state", "cause", "route", "method", "path", "reference", "reference_inexact", "outcome"])
+    rows, columns = read("failed.csv", ["since", "state", "cause", "route", "method", "path", "reference", "reference_inexact", "outcome"])
     all_rows, _ = read("all.csv", ["key_hash", "reference"])
     uses = Counter(row["reference"] for row in all_rows.values())
 

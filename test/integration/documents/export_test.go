@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"idemproxy/test/support/testenv"
 )
@@ -60,12 +61,14 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 type outage struct {
 	*session
 	provider *provider
-	orders   [][2]string // a key and its reference
+	orders   [][2]string  // a key and its reference
+	period   [2]time.Time // the times that the script is given for the two successes
 }
 
 func newOutage(t *testing.T, paid, unpaid []string) *outage {
 	t.Helper()
 	o := &outage{session: newSession(t), provider: &provider{attempts: map[string]int{}}}
+	o.period = [2]time.Time{time.Now(), time.Now().Add(2 * time.Hour)}
 	api := httptest.NewServer(o.provider)
 	t.Cleanup(api.Close)
 	o.ports["3000"] = api.Listener.Addr().(*net.TCPAddr).Port
@@ -114,6 +117,8 @@ func (o *outage) write(name, content string) {
 func (o *outage) check(searches string) bool {
 	script := withCheckScript(o.t, block{pos: "the script", text: "rm -f checked.csv; " + runCheckScript + " || true"})
 	script.text = strings.Replace(script.text, "SEARCHES = [search]", "SEARCHES = ["+searches+"]", 1)
+	period := fmt.Sprintf("PERIOD = (%q, %q)", o.period[0].Format(time.RFC3339Nano), o.period[1].Format(time.RFC3339Nano))
+	script.text = strings.Replace(script.text, "PERIOD = None", period, 1)
 	o.run(script)
 	_, err := os.Stat(filepath.Join(o.dir, "checked.csv"))
 	return err == nil
@@ -190,7 +195,7 @@ func TestScriptSearchesPagesOfJSON(t *testing.T) {
 		return o.check(documentedExport(t))
 	}
 
-	for _, broken := range []string{"", `{"error": "rate limit"}`, pages[1][:40], page("null")} {
+	for _, broken := range []string{"", `{"error": "rate limit"}`, pages[1][:40], page("null"), page(), pages[0]} {
 		if check(pages[0], broken, pages[2]) {
 			t.Errorf("the script answered although the second page was %q", broken)
 		}
@@ -205,6 +210,25 @@ func TestScriptSearchesPagesOfJSON(t *testing.T) {
 }
 
 const exportStart = "order,amount,status\ninv-0,5,succeeded\ninv-99,5,succeeded\n"
+
+// The export has both successes of another incident, but no payment of this one.
+func TestScriptReleasesNothingOutsideExportsPeriod(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, []string{"inv-1"}, nil)
+	incident := o.period
+	o.write("provider.csv", exportStart)
+	for _, shift := range []time.Duration{-24 * time.Hour, -90 * time.Minute, 24 * time.Hour} {
+		o.period = [2]time.Time{time.Now().Add(shift), time.Now().Add(shift + 2*time.Hour)}
+		if o.check(documentedExport(t)); !strings.Contains(o.output, "inv-1 500 left blank: it is from before") {
+			t.Errorf("with a period that begins in %v: got %q, want the row to stay blank", shift, o.output)
+		}
+	}
+
+	o.period = incident
+	o.write("provider.csv", exportStart+"inv-1,5,succeeded\n")
+	o.check(documentedExport(t))
+	o.wantOneChargeEach()
+}
 
 // No row has its reference as the proxy has recorded it, or proves a single payment.
 func TestScriptReleasesNothingThatExportMayName(t *testing.T) {
