@@ -158,12 +158,12 @@ def parse_time(text: str) -> datetime:
 def check(row: dict[str, str], uses: Counter[str]) -> tuple[str, str]:
     """Returns the row's outcome, or an empty one and the reason."""
     reference, cause = row["reference"], row["cause"]
+    if row["state"] != "unknown" and not cause.startswith("5") and cause not in SELECTED:
+        return "", "the service may have rejected it on purpose"
     if not row["path"]:
         return "", "it has no path, so its endpoint is unknown"
     if not re.fullmatch(REQUEST, row["method"] + " " + row["path"]) or ROUTE not in (None, row["route"]):
         return "", f"the search doesn't cover {row['method']} {row['path']} on the route {row['route']}"
-    if row["state"] != "unknown" and not cause.startswith("5") and cause not in SELECTED:
-        return "", "the service may have rejected it on purpose"
     if not reference or row["reference_inexact"] != "false":
         return "", "its reference is missing or inexact"
     if uses[reference] != 1:
@@ -178,7 +178,8 @@ def check(row: dict[str, str], uses: Counter[str]) -> tuple[str, str]:
         return "not-executed", ""
     if all(result == [reference] for result in found):
         return "executed", ""  # no response: the payment may belong to another client
-    return "", f"the searches found {found}, so check it by hand"
+    results = "; ".join(f"{find.__name__} found {result or 'nothing'}" for find, result in zip(SEARCHES, found))
+    return "", f"{results}. Check it by hand."
 
 
 def prove_searches() -> None:

@@ -279,7 +279,7 @@ func TestScriptReadsSavedExports(t *testing.T) {
 		"padded cells":     {replace(",", " , "), clean},
 		"empty rows":       {export + "\n,,\n", clean},
 		"repeated header":  {export + "order,amount,status\n", clean},
-		"date":             {replace("2027-01", "46388"), "2027-01 500 left blank: the searches found [['a spreadsheet may have"},
+		"date":             {replace("2027-01", "46388"), "2027-01 500 left blank: provider.csv found ['a spreadsheet may have"},
 		"Windows-1252":     {replace("é", "\xe9"), "is not encoded in UTF-8"},
 		"title":            {"Payments\n" + export, "Remove any lines above the header"},
 		"two columns":      {replace("amount", "order"), "the column 'order' exactly once"},
