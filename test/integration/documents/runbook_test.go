@@ -155,7 +155,7 @@ done`}
 	s.run(sendAll)
 	s.run(containing(">failed.csv"))
 	s.run(script)
-	if !regexp.MustCompile(`before-commit .*check it by hand`).MatchString(s.output) {
+	if !regexp.MustCompile(`before-commit .*search found nothing; provider found .*Check it by hand`).MatchString(s.output) {
 		t.Errorf("the script doesn't report the half-done order:\n%s", s.output)
 	}
 	s.run(containing("--from-file checked.csv"))
