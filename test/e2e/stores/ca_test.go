@@ -81,7 +81,8 @@ func TestStoreCAFileIsReloaded(t *testing.T) {
 			trust(renewed)
 			harness.Eventually(t, "the replaced authority to be rejected", func() bool {
 				store.disconnect()
-				return !pays() && !pays()
+				first := pays()
+				return !first && !pays()
 			})
 			p.AwaitLog(t, "unknown authority")
 

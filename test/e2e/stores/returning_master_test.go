@@ -98,7 +98,7 @@ func TestReturningMasterRepeatsNothing(t *testing.T) {
 	for name, tt := range map[string]struct {
 		replicas int
 		data     comeback
-		// the times from the promotion to the master's return, and from then until the address moves
+		// the times from the promotion to the master's return, and from then to the address's move
 		downtime, delay time.Duration
 	}{
 		"prompt move":     {1, fromAOF, 0, time.Second},
@@ -430,8 +430,8 @@ func TestReturningMasterThatWasAReplica(t *testing.T) {
 	s.wantEachPaymentOnce(t)
 }
 
-// The replica restarts without reaching its master, and is promoted. It looks like a master that has
-// loaded a snapshot, but the connections must move to it.
+// The replica restarts without reaching its master, and is promoted. It looks like a master that
+// has loaded a snapshot, but the connections must move to it.
 func TestRestartedReplicaIsPromoted(t *testing.T) {
 	t.Parallel()
 	e := startEndpointSet(t, 1)

@@ -40,7 +40,7 @@ func TestRunbookTimes(t *testing.T) {
 				continue
 			}
 			begins, ends := max(1, want.begins/time.Minute), max(1, want.ends/time.Minute)
-			row := fmt.Sprintf("`%s`[^|]*\\|[^|]* %d minute[^|]*\\| %d minute", alert, begins, ends)
+			row := fmt.Sprintf("%#q[^|]*\\|[^|]* %d minute[^|]*\\| %d minute", alert, begins, ends)
 			if !regexp.MustCompile(row).MatchString(table) {
 				t.Errorf("the runbook does not say that %s begins within %dm and ends within %dm", alert, begins, ends)
 			}
