@@ -495,6 +495,25 @@ func TestOutdatedSharedRosterIsIgnored(t *testing.T) {
 	s.wantEachPaymentOnce(t)
 }
 
+// The address returns to the restarted master, which has never followed its successor. An instance
+// that has just started on that successor must not keep its connections to it.
+func TestReturningMasterTakesOverAgain(t *testing.T) {
+	t.Parallel()
+	e := startEndpointSet(t, 1)
+	first, second := e.replicaSet[0], e.replicaSet[1]
+	e.crashMaster(t, fromAOF)
+	e.promote()
+	e.move()
+	first.Restart()
+
+	s := startShop(t, e.store, 1, harness.PaymentsRoute)
+	e.endpoint.Redirect(first.Addr())
+	s.pay(0)
+	second.Kill()
+	s.losesMarker = true
+	s.wantEachPaymentOnce(t)
+}
+
 // Neither a first start, nor a restart of Redis or the proxy, waits for a replica that never was.
 func TestReturningMasterWithoutReplicaIsNotAwaited(t *testing.T) {
 	t.Parallel()
