@@ -67,6 +67,7 @@ type outage struct {
 
 func newOutage(t *testing.T, paid, unpaid []string) *outage {
 	t.Helper()
+	testenv.RequireProgram(t, "python3")
 	o := &outage{session: newSession(t), provider: &provider{attempts: map[string]int{}}}
 	o.period = [2]time.Time{time.Now(), time.Now().Add(2 * time.Hour)}
 	api := httptest.NewServer(o.provider)
