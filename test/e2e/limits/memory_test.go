@@ -118,17 +118,16 @@ func TestBoundedMemoryOfConnections(t *testing.T) {
 		{"idle", "GET /x HTTP/1.1\r\nHost: service.example\r\n\r\n", true, 40},
 		{"idle HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00", true, 100},
 	} {
-		var conns []*harness.Conn
+		// Await each response before opening the next connection. Otherwise, the measurement would
+		// include the buffers and upstream connections of however many requests happened to overlap.
 		for range perKind {
 			c := p.Dial(t)
 			c.Send(t, kind.prefix)
-			conns = append(conns, c)
-		}
-		if kind.responds {
-			for _, c := range conns {
-				if _, err := c.Read(make([]byte, 1)); err != nil {
-					t.Fatalf("%s: %v", kind.name, err)
-				}
+			if !kind.responds {
+				continue
+			}
+			if _, err := c.Read(make([]byte, 1)); err != nil {
+				t.Fatalf("%s: %v", kind.name, err)
 			}
 		}
 		p.SendAndReplay(t, harness.Request{Key: harness.NewKey(), Body: "x"}, 201)
