@@ -105,7 +105,8 @@ DATE = re.compile(rf"{DATE_PART}([-/.: ]{DATE_PART}){{1,2}}", re.IGNORECASE)
 def words(text: str) -> str:
     """Returns the ASCII words of text between spaces, without case, escapes, or leading zeros."""
     text = html.unescape(urllib.parse.unquote(re.sub(r"\\u[0-9a-fA-F]{4}", " ", text)))
-    text = "".join(c for c in unicodedata.normalize("NFKC", text) if unicodedata.category(c) != "Cf")
+    if not text.isascii():
+        text = "".join(c for c in unicodedata.normalize("NFKC", text) if unicodedata.category(c) != "Cf")
     return " " + "".join(word.lower().lstrip("0").rjust(1, "0") + " " for word in re.findall("[A-Za-z0-9]+", text))
 
 
