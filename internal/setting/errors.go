@@ -37,6 +37,24 @@ func (errs *Errors) Require(ok bool, path, format string, args ...any) {
 	}
 }
 
+// RequireOneSource adds an error if the secret at path is set together with its file, whose path
+// has the suffix _file.
+func (errs *Errors) RequireOneSource(path string, secret Secret, file string) {
+	if secret != "" && file != "" {
+		errs.Add(path+"_file", "conflicts with %s; set only one of them", path)
+	}
+}
+
+// RequireKeyPair adds an error if only one of tls.cert_file and tls.key_file is set.
+func (errs *Errors) RequireKeyPair(certFile, keyFile string) {
+	if certFile != "" && keyFile == "" {
+		errs.Add("tls.cert_file", "requires tls.key_file")
+	}
+	if keyFile != "" && certFile == "" {
+		errs.Add("tls.key_file", "requires tls.cert_file")
+	}
+}
+
 // Nest appends the errors of a subsection, prefixing their paths with path.
 func (errs *Errors) Nest(path string, section []Error) {
 	for _, s := range section {
