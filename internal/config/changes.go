@@ -47,11 +47,9 @@ func diff(x, y reflect.Value, path string, visit func(string)) {
 		}
 	case t.Kind() == reflect.Struct && !isScalar(t):
 		for i, name := range fieldNames(t) {
-			switch {
-			case name == "":
-			case mustStayImplicit(x, name) != mustStayImplicit(y, name):
+			if mustStayImplicit(x, name) != mustStayImplicit(y, name) {
 				visit(join(path, name)) // the values may be equal, but their meaning is not
-			default:
+			} else {
 				diff(nthField(x, i), nthField(y, i), join(path, name), visit)
 			}
 		}

@@ -76,9 +76,7 @@ func (d *decoder) extend(value reflect.Value, path string) {
 		value.Set(list)
 	case t.Kind() == reflect.Struct && !isScalar(t):
 		for i, name := range fieldNames(t) {
-			if name != "" {
-				d.extend(nthField(value, i), join(path, name))
-			}
+			d.extend(nthField(value, i), join(path, name))
 		}
 	}
 }
@@ -140,7 +138,7 @@ func walkLeaves(value reflect.Value, path string, visit func(string, reflect.Val
 		}
 	case value.Kind() == reflect.Struct && !isScalar(value.Type()):
 		for i, name := range fieldNames(value.Type()) {
-			if name != "" && !misplaced(path, name) {
+			if !misplaced(path, name) {
 				walkLeaves(nthField(value, i), join(path, name), visit)
 			}
 		}

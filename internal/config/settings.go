@@ -21,9 +21,7 @@ type Setting struct {
 func (c *Config) RouteSettings(route int) []Setting {
 	section := fmt.Sprintf("routes[%d]", route)
 	var all []Setting
-	walkLeaves(reflect.ValueOf(c).Elem().FieldByName("Routes").Index(route), section, func(path string,
-		field reflect.Value,
-	) {
+	walkLeaves(reflect.ValueOf(c.Routes[route]), section, func(path string, field reflect.Value) {
 		if field.Kind() == reflect.Pointer && field.IsNil() {
 			return
 		}
