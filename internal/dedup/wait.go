@@ -155,9 +155,6 @@ func (w *waiters) join(id driver.ID) *waitQueue {
 	q := w.queues[id]
 	if q == nil {
 		q = &waitQueue{turn: make(chan struct{}, 1), ended: make(chan struct{}, 1), decided: make(chan struct{})}
-		if w.queues == nil {
-			w.queues = map[driver.ID]*waitQueue{}
-		}
 		w.queues[id] = q
 	}
 	q.length++

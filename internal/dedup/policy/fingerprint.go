@@ -209,9 +209,7 @@ func sortedQuery(query string) ([]parameter, bool) {
 // sortByName sorts items stably. It takes O(n log n) time, whereas slices.SortStableFunc takes
 // O(n log² n) for an order that a client can choose.
 func sortByName[T any](items []T, name func(*T) string) {
-	if len(items) > 1 {
-		mergeSort(items, make([]T, len(items)/2), name)
-	}
+	mergeSort(items, make([]T, len(items)/2), name)
 }
 
 func mergeSort[T any](items, scratch []T, name func(*T) string) {
