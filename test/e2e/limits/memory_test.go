@@ -119,7 +119,7 @@ func TestBoundedMemoryOfConnections(t *testing.T) {
 		{"idle HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00", true, 100},
 	} {
 		// Await each response before opening the next connection. Otherwise, the measurement would
-		// include the buffers and upstream connections of however many requests happened to overlap.
+		// include the buffers and upstream connections of the requests that happen to overlap.
 		for range perKind {
 			c := p.Dial(t)
 			c.Send(t, kind.prefix)
