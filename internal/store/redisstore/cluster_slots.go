@@ -16,7 +16,7 @@ import (
 //   - go-redis then names no master for the slots of one that has failed, so Shard could not tell
 //     which keys are affected.
 //   - go-redis picks the plain ports, because it doesn't know that our dialer speaks TLS.
-type slotsHook struct{}
+type slotsHook struct{ nopHook }
 
 // ProcessHook implements redis.Hook.
 func (slotsHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
@@ -51,12 +51,4 @@ func asShards(ranges []redis.ClusterSlot) []redis.ClusterShard {
 		}
 	}
 	return shards
-}
-
-// DialHook implements redis.Hook.
-func (slotsHook) DialHook(next redis.DialHook) redis.DialHook { return next }
-
-// ProcessPipelineHook implements redis.Hook.
-func (slotsHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
 }

@@ -29,12 +29,15 @@ func newFailoverClient(opts *redis.UniversalOptions, master, sentinels dialer) *
 	// otherwise, connections would be dialed before masterHook is installed
 	failover.MinIdleConns = 0
 	client := redis.NewFailoverClient(failover)
-	client.AddHook(masterHook{master})
+	client.AddHook(masterHook{dialer: master})
 	return client
 }
 
 // A masterHook authenticates new connections to the master.
-type masterHook struct{ dialer }
+type masterHook struct {
+	nopHook
+	dialer
+}
 
 // DialHook implements redis.Hook.
 func (h masterHook) DialHook(next redis.DialHook) redis.DialHook {
@@ -46,14 +49,6 @@ func (h masterHook) DialHook(next redis.DialHook) redis.DialHook {
 		plain := conn.(*sentinelConn)
 		return h.login(ctx, plain.Conn, plain.addr)
 	}
-}
-
-// ProcessHook implements redis.Hook.
-func (masterHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
-
-// ProcessPipelineHook implements redis.Hook.
-func (masterHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
 }
 
 // sentinelLogins logs in to the Sentinels, and keeps a hung one from using up the time for finding
