@@ -62,10 +62,8 @@ type Counter struct{ atomic.Int64 }
 // Wait blocks until the count is zero or ctx is done and reports whether the count reached zero.
 func (c *Counter) Wait(ctx context.Context) bool {
 	for c.Load() > 0 {
-		select {
-		case <-ctx.Done():
+		if !Sleep(ctx, 5*time.Millisecond) { // poll, as http.Server.Shutdown does
 			return false
-		case <-time.After(5 * time.Millisecond): // poll, as http.Server.Shutdown does
 		}
 	}
 	return true
