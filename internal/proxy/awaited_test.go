@@ -205,6 +205,31 @@ func TestAwaitedResponseWithScarceMemory(t *testing.T) {
 	})
 }
 
+// Each response would fit in a quarter of the memory, but both together don't.
+func TestReloadAddsNoMemoryForAwaitedResponses(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(1 << 40))
+	withImageService(t, 3*mib, ruleFor("/images"), func(s *imageService) {
+		s.limitBuffer(16 * mib)
+		var replays atomic.Int64
+		var clicks sync.WaitGroup
+		for _, key := range []string{"a", "b"} {
+			clicks.Go(func() {
+				slow := &slowClient{ResponseRecorder: httptest.NewRecorder()}
+				if s.sendTwice(key, slow) {
+					replays.Add(1)
+				}
+				s.wantWhole(slow.ResponseRecorder)
+			})
+			synctest.Sleep(20 * time.Second)
+			s.limitBuffer(16 * mib)
+		}
+		clicks.Wait()
+		if got := replays.Load(); got != 1 {
+			s.Errorf("%d duplicates got their response, want 1", got)
+		}
+	})
+}
+
 func TestDoubleClickDeliversResponseAboveItsLimit(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(1 << 40))
 	withImageService(t, maxMissedResponse+mib, ruleFor("/images"), func(s *imageService) {

@@ -5,8 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"idemproxy/internal/store/driver"
 )
 
@@ -31,10 +29,6 @@ const (
 	// sees their usage.
 	maxMissedTotal = 32 << 20
 	freeSpaceParts = 5
-
-	// Missed responses whose clients are still connected use at most one part in readAheadParts of
-	// max_buffered_bytes. That is half of what streams may use.
-	readAheadParts = 4
 )
 
 // A missedShare limits the space that an instance's missed responses take in the store. It is safe
@@ -105,16 +99,16 @@ func (e *execution) reserveMissed(res *http.Response, read int) bool {
 }
 
 // protectClient prepares the recording of a missed response for a client that may still want it,
-// and returns its recorder.Options.ReadAhead. It returns nil for any other response.
-func (e *execution) protectClient() *semaphore.Weighted {
+// and reports whether this is such a response; see recorder.Options.ReadAhead.
+func (e *execution) protectClient() (readAhead bool) {
 	if e.missedBytes == 0 || e.r.Context().Err() != nil {
-		return nil
+		return false
 	}
 	// A slow client is disconnected when others need the memory that is charged to it. This client
 	// would need none if its response were only relayed.
 	memory := e.memory.Bodies()
 	*memory = memory.Detach()
-	return e.route.readAhead
+	return true
 }
 
 // releaseMissed ends the reservation of a missed response, if there is one. The part that the body

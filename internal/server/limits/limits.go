@@ -108,9 +108,10 @@ type growth struct {
 type ceiling int
 
 const (
-	wholeBuffer ceiling = iota
-	otherHalf           // the uploads, and half of what they leave
-	uploadHalf          // see uploadSize
+	wholeBuffer  ceiling = iota
+	otherHalf            // the uploads, and half of what they leave
+	otherQuarter         // the uploads, and a quarter of what they leave
+	uploadHalf           // see uploadSize
 )
 
 // Grow reserves n more bytes without blocking. It returns false if the bytes are not available or
@@ -132,10 +133,11 @@ func (r *Reservation) ResizeForStream(n int64) bool {
 	return true
 }
 
-// TryResizeForStream is like ResizeForStream, but never disconnects a stalled client.
-func (r *Reservation) TryResizeForStream(n int64) bool {
+// ResizeForReadAhead is like ResizeForStream, for a response that is read ahead of its client. That
+// is optional, so it gets half as much memory, and never disconnects a stalled client.
+func (r *Reservation) ResizeForReadAhead(n int64) bool {
 	if n > r.bytes {
-		return r.tryGrow(growth{n: n - r.bytes, within: otherHalf})
+		return r.tryGrow(growth{n: n - r.bytes, within: otherQuarter})
 	}
 	return r.ResizeForStream(n)
 }
@@ -176,6 +178,8 @@ func (r *Reservation) excess(g growth) int64 {
 	switch hasOtherUploads := l.uploads > r.upload; {
 	case g.within == otherHalf:
 		limit = l.uploads + l.halfForOthers()
+	case g.within == otherQuarter:
+		limit = l.uploads + l.halfForOthers()/2
 	case g.within == uploadHalf && hasOtherUploads:
 		limit = l.bodyLimit(0) / 2
 	}
