@@ -146,7 +146,7 @@ func TestDoubleClickDeliversBothDownloads(t *testing.T) {
 	})
 }
 
-func TestDoubleClicksLeaveRoomForClientThatHasLeft(t *testing.T) {
+func TestDoubleClicksTakeNoSpaceFromClientsThatHaveLeft(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(1 << 40))
 	withImageService(t, 8*mib, ruleFor("/images"), func(s *imageService) {
 		for _, key := range []string{"a", "b", "c", "d"} {
@@ -154,8 +154,9 @@ func TestDoubleClicksLeaveRoomForClientThatHasLeft(t *testing.T) {
 			s.sendTwice(key, first)
 			s.wantWhole(first)
 		}
-		s.timeOut("k")
-		s.wantImage("k", true)
+		if kept := s.storm("k", 3); kept != 3 {
+			s.Errorf("%d responses were kept, want 3", kept)
+		}
 	})
 }
 

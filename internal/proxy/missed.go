@@ -24,9 +24,8 @@ const (
 	maxMissedResponse = 10 << 20 // bytes
 	missedResponseTTL = 3 * time.Minute
 
-	// An instance keeps at most maxMissedTotal bytes of missed responses, and uses at most one part
-	// in freeSpaceParts of the store's free space. Other instances may take as much before this one
-	// sees their usage.
+	// A missedShare holds at most maxMissedTotal bytes, and at most one part in freeSpaceParts of
+	// the store's free space. Other instances may take as much before this one sees their usage.
 	maxMissedTotal = 32 << 20
 	freeSpaceParts = 5
 )
@@ -38,22 +37,9 @@ type missedShare struct {
 	reserved int64
 }
 
-// reserve reserves as many bytes as it can, up to most, and returns their number. If fewer than
-// least are available, it reserves nothing. A client that is still connected can't use the last
-// third of the limit, so that double clicks leave room for the clients that have really left.
-func (m *missedShare) reserve(store driver.Store, least, most int64, connected bool) int64 {
-	limit := int64(maxMissedTotal)
-	if meter, ok := store.(driver.Meter); ok {
-		for _, u := range meter.Usage() {
-			if u.InBytes {
-				limit = min(limit, (u.Max-u.Used)/freeSpaceParts)
-			}
-		}
-	}
-	if connected {
-		limit -= limit / 3
-	}
-
+// reserve reserves as many bytes as it can within limit, up to most, and returns their number. If
+// fewer than least are available, it reserves nothing.
+func (m *missedShare) reserve(limit, least, most int64) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	size := min(most, limit-m.reserved)
@@ -68,6 +54,24 @@ func (m *missedShare) release(size int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.reserved -= size
+}
+
+// missedShareFor returns the share for a missed response, and its current limit in bytes. Clients
+// that are still connected have a separate, smaller share, so that double clicks take no space from
+// the clients that have really left.
+func (p *Proxy) missedShareFor(connected bool) (*missedShare, int64) {
+	limit := int64(maxMissedTotal)
+	if meter, ok := p.options.Store.(driver.Meter); ok {
+		for _, u := range meter.Usage() {
+			if u.InBytes {
+				limit = min(limit, (u.Max-u.Used)/freeSpaceParts)
+			}
+		}
+	}
+	if connected {
+		return &p.awaited, limit - limit/3
+	}
+	return &p.missed, limit
 }
 
 // reserveMissed reports whether res is a missed response that fits in this instance's share of the
@@ -90,7 +94,9 @@ func (e *execution) reserveMissed(res *http.Response, read int) bool {
 	if res.ContentLength < 0 {
 		most = maxMissedResponse
 	}
-	e.missedBytes = e.proxy.missed.reserve(e.proxy.options.Store, size, most, connected)
+	share, limit := e.proxy.missedShareFor(connected)
+	e.missedBytes = share.reserve(limit, size, most)
+	e.missedShare = share
 	if e.missedBytes == 0 {
 		return false
 	}
@@ -117,7 +123,7 @@ func (e *execution) releaseMissed(length int64) {
 	if e.missedBytes == 0 {
 		return
 	}
-	share := &e.proxy.missed
+	share := e.missedShare
 	used := min(length, e.missedBytes)
 	share.release(e.missedBytes - used)
 	time.AfterFunc(missedResponseTTL, func() { share.release(used) })
