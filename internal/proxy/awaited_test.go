@@ -147,8 +147,8 @@ func TestDoubleClickDeliversBothDownloads(t *testing.T) {
 }
 
 func TestDoubleClicksTakeNoSpaceFromClientsThatHaveLeft(t *testing.T) {
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(1 << 40))
-	withImageService(t, 8*mib, ruleFor("/images"), func(s *imageService) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(1 << 40)) // gives the store 256 MiB
+	withImageService(t, 6*mib, ruleFor("/images"), func(s *imageService) {
 		for _, key := range []string{"a", "b", "c", "d"} {
 			first := httptest.NewRecorder()
 			s.sendTwice(key, first)
@@ -156,6 +156,19 @@ func TestDoubleClicksTakeNoSpaceFromClientsThatHaveLeft(t *testing.T) {
 		}
 		if kept := s.storm("k", 3); kept != 3 {
 			s.Errorf("%d responses were kept, want 3", kept)
+		}
+	})
+}
+
+// A fifth of the store's 25 MiB has room for two responses, whichever clients they are for.
+func TestDoubleClicksTakeNoFurtherSpaceInSmallStore(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(3 * 25 * mib))
+	withImageService(t, 2*mib, ruleFor("/images"), func(s *imageService) {
+		if !s.sendTwice("click", httptest.NewRecorder()) {
+			s.Error("the duplicate did not get the response")
+		}
+		if kept := s.storm("k", 3); kept != 1 {
+			s.Errorf("%d responses were kept, want 1", kept)
 		}
 	})
 }
@@ -197,7 +210,7 @@ func TestAwaitedResponseWithScarceMemory(t *testing.T) {
 		}
 		s.wantWhole(slow.ResponseRecorder)
 
-		// Nothing has to stay in memory for a client that keeps up or is gone.
+		// Only the latest parts stay in memory for a client that keeps up or is gone.
 		fast := httptest.NewRecorder()
 		if !s.sendTwice("fast", fast) || !s.sendTwice("gone", brokenWriter{httptest.NewRecorder()}) {
 			s.Error("a duplicate did not get the response")

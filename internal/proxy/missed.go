@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"math"
 	"net/http"
 	"sync"
 	"time"
@@ -24,9 +25,12 @@ const (
 	maxMissedResponse = 10 << 20 // bytes
 	missedResponseTTL = 3 * time.Minute
 
-	// A missedShare holds at most maxMissedTotal bytes, and at most one part in freeSpaceParts of
-	// the store's free space. Other instances may take as much before this one sees their usage.
-	maxMissedTotal = 32 << 20
+	// An instance keeps at most maxMissedTotal bytes for clients that have left. Those that are
+	// still connected have their own maxAwaitedTotal, so that double clicks can't use up the first.
+	maxMissedTotal  = 32 << 20
+	maxAwaitedTotal = 22 << 20
+	// Both together use at most one part in freeSpaceParts of the store's free space. Other
+	// instances may take as much before this one sees their usage.
 	freeSpaceParts = 5
 )
 
@@ -35,43 +39,48 @@ const (
 type missedShare struct {
 	mu       sync.Mutex
 	reserved int64
+	awaited  int64 // the part of reserved whose clients were still connected
 }
 
-// reserve reserves as many bytes as it can within limit, up to most, and returns their number. If
-// fewer than least are available, it reserves nothing.
-func (m *missedShare) reserve(limit, least, most int64) int64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	size := min(most, limit-m.reserved)
-	if size < least {
-		return 0
-	}
-	m.reserved += size
-	return size
-}
-
-func (m *missedShare) release(size int64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.reserved -= size
-}
-
-// missedShareFor returns the share for a missed response, and its current limit in bytes. Clients
-// that are still connected have a separate, smaller share, so that double clicks take no space from
-// the clients that have really left.
-func (p *Proxy) missedShareFor(connected bool) (*missedShare, int64) {
-	limit := int64(maxMissedTotal)
-	if meter, ok := p.options.Store.(driver.Meter); ok {
+// reserve reserves as many bytes as it can, up to most, and returns their number. If fewer than
+// least are available, it reserves nothing. In a small store, a client that is still connected
+// leaves a third of the space to the clients that have really left.
+func (m *missedShare) reserve(store driver.Store, least, most int64, connected bool) int64 {
+	space := int64(math.MaxInt64)
+	if meter, ok := store.(driver.Meter); ok {
 		for _, u := range meter.Usage() {
 			if u.InBytes {
-				limit = min(limit, (u.Max-u.Used)/freeSpaceParts)
+				space = min(space, (u.Max-u.Used)/freeSpaceParts)
 			}
 		}
 	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	available := min(maxMissedTotal-(m.reserved-m.awaited), space-m.reserved)
 	if connected {
-		return &p.awaited, limit - limit/3
+		available = min(maxAwaitedTotal-m.awaited, space-space/3-m.reserved)
 	}
-	return &p.missed, limit
+	if available < least {
+		return 0
+	}
+	size := min(most, available)
+	m.add(size, connected)
+	return size
+}
+
+func (m *missedShare) release(size int64, connected bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.add(-size, connected)
+}
+
+// add changes the reservations by size. m.mu must be held.
+func (m *missedShare) add(size int64, connected bool) {
+	m.reserved += size
+	if connected {
+		m.awaited += size
+	}
 }
 
 // reserveMissed reports whether res is a missed response that fits in this instance's share of the
@@ -94,9 +103,8 @@ func (e *execution) reserveMissed(res *http.Response, read int) bool {
 	if res.ContentLength < 0 {
 		most = maxMissedResponse
 	}
-	share, limit := e.proxy.missedShareFor(connected)
-	e.missedBytes = share.reserve(limit, size, most)
-	e.missedShare = share
+	e.missedBytes = e.proxy.missed.reserve(e.proxy.options.Store, size, most, connected)
+	e.missedConnected = connected
 	if e.missedBytes == 0 {
 		return false
 	}
@@ -123,8 +131,9 @@ func (e *execution) releaseMissed(length int64) {
 	if e.missedBytes == 0 {
 		return
 	}
-	share := e.missedShare
+	share := &e.proxy.missed
+	connected := e.missedConnected
 	used := min(length, e.missedBytes)
-	share.release(e.missedBytes - used)
-	time.AfterFunc(missedResponseTTL, func() { share.release(used) })
+	share.release(e.missedBytes-used, connected)
+	time.AfterFunc(missedResponseTTL, func() { share.release(used, connected) })
 }
