@@ -160,7 +160,8 @@ func TestDoubleClicksTakeNoSpaceFromClientsThatHaveLeft(t *testing.T) {
 	})
 }
 
-// A fifth of the store's 25 MiB has room for two responses, whichever clients they are for.
+// Missed responses may use 5 MiB of this 25 MiB store. The double click's response takes 2 MiB,
+// which leaves space for only one more.
 func TestDoubleClicksTakeNoFurtherSpaceInSmallStore(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(3 * 25 * mib))
 	withImageService(t, 2*mib, ruleFor("/images"), func(s *imageService) {

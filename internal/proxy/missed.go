@@ -25,12 +25,12 @@ const (
 	maxMissedResponse = 10 << 20 // bytes
 	missedResponseTTL = 3 * time.Minute
 
-	// An instance keeps at most maxMissedTotal bytes for clients that have left. Those that are
-	// still connected have their own maxAwaitedTotal, so that double clicks can't use up the first.
+	// An instance stores at most maxMissedTotal bytes for clients that have disconnected. Connected
+	// clients have a separate limit, maxAwaitedTotal, so that double clicks can't use that space.
 	maxMissedTotal  = 32 << 20
 	maxAwaitedTotal = 22 << 20
-	// Both together use at most one part in freeSpaceParts of the store's free space. Other
-	// instances may take as much before this one sees their usage.
+	// All missed responses use at most one part in freeSpaceParts of the store's free space.
+	// Other instances may take as much before this one sees their usage.
 	freeSpaceParts = 5
 )
 

@@ -133,8 +133,8 @@ func (r *Reservation) ResizeForStream(n int64) bool {
 	return true
 }
 
-// ResizeForReadAhead is like ResizeForStream, for a response that is read ahead of its client. That
-// is optional, so it gets half as much memory, and never disconnects a stalled client.
+// ResizeForReadAhead is like ResizeForStream, for a response that is read ahead of its client.
+// Reading ahead is optional, so it gets half as much memory and never disconnects a stalled client.
 func (r *Reservation) ResizeForReadAhead(n int64) bool {
 	if n > r.bytes {
 		return r.tryGrow(growth{n: n - r.bytes, within: otherQuarter})
