@@ -182,3 +182,25 @@ func TestTLSUpstream(t *testing.T) {
 	good.Send(t, req).WantFresh(t, 201)
 	up.WantExecutions(t, 3)
 }
+
+// The upstream's certificate names 127.0.0.1, and not localhost.
+func TestTLSUpstreamUnderAnotherName(t *testing.T) {
+	t.Parallel()
+	a := harness.NewCA(t)
+	certFile, keyFile := a.Issue("proxy", "proxy")
+	up := newMTLSUpstream(t, a, "upstream")
+	for name, settings := range map[string]string{
+		"server_name":          "server_name: 127.0.0.1, ca_file: " + a.File,
+		"insecure_skip_verify": "insecure_skip_verify: true",
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := harness.Start(t, harness.Config{
+				UpstreamURL: strings.Replace(up.URL, "127.0.0.1", "localhost", 1), Routes: harness.PaymentsRoute,
+				Upstream: fmt.Sprintf("tls: {cert_file: %q, key_file: %q, %s}", certFile, keyFile, settings),
+			})
+			req := harness.Request{Key: harness.NewKey(), Body: harness.NewKey()}
+			p.SendAndReplay(t, req, 201)
+			up.WantBodyExecutions(t, req.Body, 1)
+		})
+	}
+}

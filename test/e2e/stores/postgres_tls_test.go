@@ -63,18 +63,19 @@ func startPostgresWithTLS(t *testing.T, ca *harness.CA) *testenv.PostgresServer 
 func renewPostgresCertificate(t *testing.T, server *testenv.PostgresServer, ca *harness.CA) {
 	t.Helper()
 	certFile, keyFile := ca.Issue("server", "database")
-	for name, source := range map[string]string{"server.crt": certFile, "server.key": keyFile} {
-		content, err := os.ReadFile(source)
-		if err != nil {
+	writePostgresFile(t, server, "server.crt", readFile(t, certFile))
+	writePostgresFile(t, server, "server.key", readFile(t, keyFile))
+	server.Restart("ssl=on")
+}
+
+// writePostgresFile writes a file in the server's data directory.
+func writePostgresFile(t *testing.T, server *testenv.PostgresServer, name, content string) {
+	t.Helper()
+	file := filepath.Join(server.DataDir(), name)
+	harness.WriteFile(t, file, content)
+	if owner := server.Owner(); owner != nil {
+		if err := os.Chown(file, int(owner.Uid), int(owner.Gid)); err != nil {
 			t.Fatal(err)
 		}
-		file := filepath.Join(server.DataDir(), name)
-		harness.WriteFile(t, file, string(content))
-		if owner := server.Owner(); owner != nil {
-			if err := os.Chown(file, int(owner.Uid), int(owner.Gid)); err != nil {
-				t.Fatal(err)
-			}
-		}
 	}
-	server.Restart("ssl=on")
 }
