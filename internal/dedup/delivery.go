@@ -51,7 +51,8 @@ func (c *Claim) MarkClientGone() {
 // A key derived from a fingerprint has a short TTL, called its window. An identical request that
 // arrives after the window is assumed to be a deliberate repeat. That assumption holds only if the
 // client saw the response. So if the client disconnects, the record is kept until the response is
-// first delivered, up to a maximum of Operation.UndeliveredTTL.
+// first delivered, up to a maximum of Operation.UndeliveredTTL. A server error doesn't tell the
+// client whether the operation took effect, so it is kept for Operation.ErrorTTL even if delivered.
 
 // MarkUndelivered marks the response as not fully received by the client, which extends the
 // record's TTL to Operation.UndeliveredTTL. It may be called before or after Complete, and
@@ -85,9 +86,9 @@ func (d *Decision) AwaitsDelivery() bool {
 	return op.UndeliveredTTL > op.TTL && mayBeExtended
 }
 
-// MarkDelivered lowers the TTL of a delivered record to op.TTL, provided that the record was
-// written with the given token. It never raises the TTL. The record keeps its token, because the
-// IDs of its parts contain the token.
+// MarkDelivered lowers the TTL of a delivered record to op.DeliveredTTL, provided that the record
+// was written with the given token. It never raises the TTL. The record keeps its token, because
+// the IDs of its parts contain the token.
 func (l *Ledger) MarkDelivered(ctx context.Context, op policy.Operation, token driver.Token) error {
 	// If the record is a redirect that the client has followed, it must keep its TTL. In that case,
 	// LastHop returns a later hop, whose token differs.
@@ -95,7 +96,9 @@ func (l *Ledger) MarkDelivered(ctx context.Context, op policy.Operation, token d
 	if err == nil && e.Version() == (driver.Version{Token: token, State: driver.Recorded}) && e.TTL > op.TTL {
 		var r *Record
 		if r, err = DecodeRecord(e.Data); err == nil {
-			_, _, err = l.store.Swap(ctx, op.ID, e.Version(), withTTL(op.TTL, r.mark()))
+			if ttl := op.DeliveredTTL(r.IsServerError()); ttl < e.TTL {
+				_, _, err = l.store.Swap(ctx, op.ID, e.Version(), withTTL(ttl, r.mark()))
+			}
 		}
 	}
 	if err != nil {

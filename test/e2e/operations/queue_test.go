@@ -100,6 +100,44 @@ func TestUndeliveredRecordOutlivesWindow(t *testing.T) {
 	})
 }
 
+// A server error can follow an order, so the identical form must not run again after the window.
+func TestServerErrorOutlivesWindow(t *testing.T) {
+	harness.ForLocalAndSharedStore(t, func(t *testing.T, s harness.Store) {
+		for name, test := range map[string]struct {
+			settings   string
+			status     int
+			body       string
+			executions int
+		}{
+			"500":            {"", 500, "failed", 1},
+			"500 in parts":   {"max_response_body: 4MiB", 500, strings.Repeat("x", 2<<20), 1},
+			"500 not stored": {"max_response_body: 1KiB", 500, strings.Repeat("x", 2<<20), 1},
+			"error_if":       {"error_if: [{json: /error}]", 200, `{"error": "failed"}`, 1},
+			"decline":        {"", 402, "declined", 2},
+			"release policy": {"on_unknown_outcome: release", 500, "failed", 2},
+		} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				up, p := harness.StartWithUpstream(t, s, harness.Text(test.status, test.body), checkout+"\n    "+test.settings)
+				req := order()
+				p.Send(t, req).WantFresh(t, test.status)
+				up.SetHandler(harness.Created)
+
+				repeatAfterWindow := func() {
+					p.AwaitInFlight(t, 0)
+					p.AwaitExpiry(t, order())
+					p.Send(t, req)
+					up.WantBodyExecutions(t, req.Body, test.executions)
+				}
+				repeatAfterWindow()
+				if test.executions == 1 {
+					repeatAfterWindow() // a delivered replay doesn't shorten the TTL either
+				}
+			})
+		}
+	})
+}
+
 func TestWindowStartsWhenSlowDownloadEnds(t *testing.T) {
 	for name, size := range map[string]int{"buffered": 1 << 20, "in parts": 8 << 20, "not stored": 12 << 20} {
 		t.Run(name, func(t *testing.T) {
