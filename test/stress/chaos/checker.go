@@ -78,9 +78,7 @@ type result struct {
 	// keys that are left unknown, for an operator to resolve
 	rejected int
 	chains   int // redirect chains that were replayed to their end
-	// keys that were executed twice although their instance reported no missing replica
-	unreported int
-	repeated   int // fingerprint keys that executed more than once
+	repeated int // fingerprint keys that executed more than once
 	// requests that the proxy recovered by its own retry
 	ownRetries int
 	injected   map[string]int // injected faults, by name
@@ -115,11 +113,6 @@ func (r *run) check(c *clients, events []event, index *indexCheck) (*result, err
 		received[e.key] = append(received[e.key], e)
 	}
 
-	var reports [][]period
-	for _, p := range r.instances {
-		reports = append(reports, withoutReplica(p.log().String()))
-	}
-
 	evidence := newEvidenceLog(c, events, r.forgets)
 	for key, attempts := range c.attempts {
 		op := c.operation(key)
@@ -131,7 +124,6 @@ func (r *run) check(c *clients, events []event, index *indexCheck) (*result, err
 		if op.resend && h.gaveUp() {
 			h.lackedEvidence = slices.ContainsFunc(attempts, func(a attempt) bool { return evidence.mayHaveClaimedWithout(op.inFlight, a) })
 		}
-		h.unreported = r.reportsLosses && h.hasUnreportedDuplicate(reports)
 		v.reattaching.add(h)
 		if err := v.add(key, h); err != nil {
 			return nil, err
@@ -174,7 +166,6 @@ func (v *result) tally(h *history) (keep bool) {
 	count(&v.rejected, h.last().rejected() || h.last().abandoned())
 	count(&v.chains, h.last().hop > 0 && h.last().replay)
 	count(&v.repeated, h.fingerprint && len(h.executions) > 1)
-	count(&v.unreported, h.unreported)
 	missed := v.reconciliation.missed
 	unexplained := v.resending.unexplained
 	if h.reconciles {
@@ -184,7 +175,7 @@ func (v *result) tally(h *history) (keep bool) {
 		v.resending.add(h)
 	}
 	early := func(before, after int) bool { return before < after && after <= 10 }
-	return h.unreported && v.unreported <= 10 || early(missed, v.reconciliation.missed) || early(unexplained, v.resending.unexplained)
+	return early(missed, v.reconciliation.missed) || early(unexplained, v.resending.unexplained)
 }
 
 // add checks one key's history and adds the findings to the run's result.
@@ -290,5 +281,5 @@ func (v *result) err() error {
 			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))
 		}
 	}
-	return errors.Join(err, v.reconciliation.err(), v.resending.err(), v.ownRetryErr(), v.reattachErr(), v.unreportedErr())
+	return errors.Join(err, v.reconciliation.err(), v.resending.err(), v.ownRetryErr(), v.reattachErr())
 }

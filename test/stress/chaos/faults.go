@@ -71,8 +71,14 @@ func (r *run) storeFaults() []fault {
 		n.effect, n.shim = cutsOffAll, func(_ *instance, rng *rand.Rand) *shim { return anyServer(rng).shim }
 	}
 
-	faults := append(n.faults(),
-		n.fault("requests delivered 25 s late", 500*time.Millisecond, func(*rand.Rand) impairment { return impairment{late: 25 * time.Second} }),
+	var faults []fault
+	// Lost or late data can cut a master off from its replica, and a single Sentinel can't tell the
+	// instances about such a partition.
+	if !r.hasGaps() {
+		faults = append(n.faults(),
+			n.fault("requests delivered 25 s late", 500*time.Millisecond, func(*rand.Rand) impairment { return impairment{late: 25 * time.Second} }))
+	}
+	faults = append(faults,
 		fault{"store killed", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
 			s := anyServer(rng)
 			s.kill()

@@ -23,7 +23,6 @@ type history struct {
 	patient     bool        // see patientLease
 
 	lackedEvidence bool // see evidenceLog.mayHaveClaimedWithout
-	unreported     bool // see hasUnreportedDuplicate
 }
 
 // An anomaly is a kind of guarantee violation. test/stress/chaos/README.md defines each one.

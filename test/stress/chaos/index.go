@@ -58,7 +58,7 @@ func (v *result) indexFailed() bool {
 
 // hasIndex reports whether the store is Redis, but not a Cluster.
 func (s storage) hasIndex() bool {
-	return s.section == onRedis && !s.multiServer() || strings.HasPrefix(s.section, onSentinel)
+	return s.section == onRedis && !s.multiServer() || s.hasSentinel()
 }
 
 // dialMaster connects directly to the current Redis master.

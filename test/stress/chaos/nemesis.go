@@ -58,6 +58,13 @@ func (n *nemesis) injectEach(ctx context.Context, faults []fault, rng *rand.Rand
 
 // apply injects, repairs, and records one fault. If that fails, it fails the run and returns false.
 func (n *nemesis) apply(ctx context.Context, f fault, instance int, rng *rand.Rand) bool {
+	if err := n.avoidGaps(ctx, f); ctx.Err() != nil {
+		return false
+	} else if err != nil {
+		n.fail(fmt.Errorf("before %s: %w", f.name, err))
+		return false
+	}
+
 	e := event{fault: f, instance: instance, from: time.Now().UnixNano()}
 	if err := e.do(ctx, n.instances[instance], rng); err != nil {
 		n.fail(fmt.Errorf("%s: %w", e.name, err))

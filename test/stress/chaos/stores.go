@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -21,8 +22,6 @@ type storage struct {
 	flushes bool                  // an additional fault deletes all keys from Redis
 	setups  []setup               // one for each server
 	healthy func([]*server) error // health check for a multi-server store
-	// the store may lose a claim only while its instance reports a missing replica
-	reportsLosses bool
 	// anomalies that are expected with this store; they are counted but don't fail the run
 	allows []anomaly
 }
@@ -45,6 +44,9 @@ func (s storage) atMostOnce() bool { return s.fails(executedTwice) }
 
 // multiServer reports whether several servers form one store.
 func (s storage) multiServer() bool { return len(s.setups) > 1 }
+
+// hasSentinel reports whether the instances find the master through Sentinel.
+func (s storage) hasSentinel() bool { return strings.HasPrefix(s.section, onSentinel) }
 
 // A server is one of a store's processes.
 type server struct {
@@ -122,6 +124,11 @@ func storages() []storage {
 			name:    "redis-sentinel",
 			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicationHealthy, allows: losesRecords,
 		},
+		// Redis with failover, no wait_replicas
+		{
+			name:    "redis-failover",
+			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, allows: losesRecords,
+		},
 		// a Redis Cluster of three masters
 		{
 			name: "redis-cluster", section: onRedis,
@@ -138,11 +145,6 @@ func storages() []storage {
 		{
 			name: "redis-release", section: onRedis, setups: one(redis(durable, "0")),
 			only: release, allows: []anomaly{executedTwice, changed, contradictory},
-		},
-		// Redis with failover, no wait_replicas
-		{
-			name:    "redis-failover",
-			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, forgets: true, reportsLosses: true, allows: losesClaims,
 		},
 		// Redis with allkeys-lru that runs out of memory
 		{
