@@ -26,7 +26,7 @@ requirements() {
 	promtool) echo promtool prometheus ;;
 	chaos)
 		requirements stores
-		echo pgbouncer pgbouncer
+		printf '%s\n' 'ip iproute2' 'nft nftables' 'pgbouncer pgbouncer'
 		;;
 	bench)
 		requirements stores

@@ -75,8 +75,10 @@ type result struct {
 	options
 	took                           time.Duration
 	keyCount, requests, faultCount int
+	failovers, partitions          int // those that really happened
 	// keys that are left unknown, for an operator to resolve
 	rejected int
+	exposed  int // keys that were first executed before the faults ended
 	chains   int // redirect chains that were replayed to their end
 	repeated int // fingerprint keys that executed more than once
 	// requests that the proxy recovered by its own retry
@@ -85,6 +87,8 @@ type result struct {
 	// failures that originated in the upstream, by stage
 	stages         map[string]int
 	found          [anomalyCount]int
+	failed         [anomalyCount]int // those of found that fail the run
+	excuses        excuseShares
 	reconciliation reconciliation
 	resending      resending
 	reattaching    reattaching
@@ -120,8 +124,9 @@ func (r *run) check(c *clients, events []event, index *indexCheck) (*result, err
 		h := &history{
 			attempts: attempts, received: received[key], executions: executions, payments: payments[key], events: events,
 			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend, patient: op.patient,
+			recordLoss: r.recordLoss,
 		}
-		if op.resend && h.gaveUp() {
+		if op.resend {
 			h.lackedEvidence = slices.ContainsFunc(attempts, func(a attempt) bool { return evidence.mayHaveClaimedWithout(op.inFlight, a) })
 		}
 		v.reattaching.add(h)
@@ -143,10 +148,9 @@ func (r *run) newResult(events []event) *result {
 		v.injected[e.name]++
 	}
 	for _, s := range r.servers {
-		if n := s.failovers(); n > 0 {
-			v.injected["resulting failovers"] = n
-		}
+		v.failovers += s.failovers()
 	}
+	v.partitions = r.partitions
 	return v
 }
 
@@ -166,6 +170,8 @@ func (v *result) tally(h *history) (keep bool) {
 	count(&v.rejected, h.last().rejected() || h.last().abandoned())
 	count(&v.chains, h.last().hop > 0 && h.last().replay)
 	count(&v.repeated, h.fingerprint && len(h.executions) > 1)
+	count(&v.exposed, len(h.executions) > 0 && h.executions[0].at < h.faultsEnded())
+	v.excuses.add(h)
 	missed := v.reconciliation.missed
 	unexplained := v.resending.unexplained
 	if h.reconciles {
@@ -183,7 +189,11 @@ func (v *result) add(key int, h *history) error {
 	anomalies, keep := h.anomalies(), v.tally(h)
 	for _, a := range anomalies {
 		v.found[a]++
-		keep = keep || (v.fails(a) || v.atMostOnce() && !v.forgets) && v.found[a] <= 10
+		if v.fails(a) && !h.tolerates(a) {
+			v.failed[a]++
+			keep = keep || v.failed[a] <= 10
+		}
+		keep = keep || v.atMostOnce() && !v.forgets && v.found[a] <= 10
 	}
 	if !keep {
 		return nil
@@ -224,8 +234,8 @@ func (v *result) String() string {
 	var found []string
 	for a := range anomalyCount {
 		text := fmt.Sprintf("%d %v", v.found[a], a)
-		if v.found[a] > 0 && !v.fails(a) {
-			text += " (expected for this store)"
+		if expected := v.found[a] - v.failed[a]; expected > 0 {
+			text += fmt.Sprintf(" (%d expected for this store)", expected)
 		}
 		found = append(found, text)
 	}
@@ -241,6 +251,10 @@ func (v *result) String() string {
 	}
 	if v.index != nil {
 		summary += "\n  " + v.index.String()
+	}
+	summary += "\n  " + v.excuses.String()
+	if v.multiServer() {
+		summary += fmt.Sprintf("\n  %d failovers, %d partitions, %d keys executed before the faults ended", v.failovers, v.partitions, v.exposed)
 	}
 	summary += "\n  faults: " + formatCounts(v.injected)
 	return fmt.Sprintf("%s: %d keys (%d completed redirect chains, %d expired fingerprints), %d requests, %d faults in %v:\n  %s left unknown, %s executed twice\n  %s",
@@ -261,6 +275,8 @@ func (v *result) inconclusive() error {
 	switch {
 	case v.rejected == v.keyCount || v.faultCount == 0:
 		return errors.New("inconclusive run: no key got a response, or no fault was injected; increase -time")
+	case v.ha != nil && v.storeFault == "" && (v.failovers == 0 || v.partitions == 0):
+		return errors.New("inconclusive run: no replica was promoted, or no partition dropped a packet")
 	case v.only == "" && v.atMostOnce() && v.keyCount-v.rejected >= enoughKeys && (v.chains == 0 || v.repeated == 0):
 		return errors.New("no redirect chain completed, or no fingerprint key expired")
 	case v.only == resend && v.forgets && v.faultCount >= enoughFaults && v.found[forgotten] == 0:
@@ -277,8 +293,8 @@ func (v *result) err() error {
 		err = errors.Join(err, fmt.Errorf("%v; see the logs in %s", v.index, v.artifactDir()))
 	}
 	for a := range anomalyCount {
-		if v.found[a] > 0 && v.fails(a) {
-			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.found[a], a, v.artifactDir()))
+		if v.failed[a] > 0 {
+			err = errors.Join(err, fmt.Errorf("%d keys are %v; see the histories, visualizations and logs in %s", v.failed[a], a, v.artifactDir()))
 		}
 	}
 	return errors.Join(err, v.reconciliation.err(), v.resending.err(), v.ownRetryErr(), v.reattachErr())

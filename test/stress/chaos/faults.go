@@ -65,6 +65,32 @@ func (r *run) storeFaults() []fault {
 	if r.servers == nil {
 		return nil
 	}
+	faults := r.serverFaults()
+	if r.ha != nil {
+		faults = r.haFaults()
+	}
+
+	faults = slices.DeleteFunc(faults, func(f fault) bool { return !strings.Contains(f.name, r.storeFault) })
+	for i, f := range faults {
+		faults[i].do = func(ctx context.Context, p *instance, rng *rand.Rand) error {
+			return errors.Join(f.do(ctx, p, rng), r.awaitStore())
+		}
+	}
+	return faults
+}
+
+// serverKilled returns a fault that crashes one of the store's servers, and soon restarts it.
+func (r *run) serverKilled() fault {
+	return fault{"store killed", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
+		s := r.servers[rng.IntN(len(r.servers))]
+		s.kill()
+		wait(ctx, upTo(rng, 2*lease))
+		return s.start()
+	}}
+}
+
+// serverFaults returns the faults of a store that is not highly available.
+func (r *run) serverFaults() []fault {
 	anyServer := func(rng *rand.Rand) *server { return r.servers[rng.IntN(len(r.servers))] }
 	n := network{"store", cutsOffInstance, []int{1, 1, 3, 30}, func(p *instance, _ *rand.Rand) *shim { return p.store }}
 	if r.multiServer() {
@@ -79,12 +105,7 @@ func (r *run) storeFaults() []fault {
 			n.fault("requests delivered 25 s late", 500*time.Millisecond, func(*rand.Rand) impairment { return impairment{late: 25 * time.Second} }))
 	}
 	faults = append(faults,
-		fault{"store killed", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
-			s := anyServer(rng)
-			s.kill()
-			wait(ctx, upTo(rng, 2*lease))
-			return s.start()
-		}},
+		r.serverKilled(),
 		fault{"store paused", cutsOffAll, func(ctx context.Context, _ *instance, rng *rand.Rand) error {
 			anyServer(rng).pause(ctx, upTo(rng, 2*lease))
 			return nil
@@ -105,14 +126,7 @@ func (r *run) storeFaults() []fault {
 			return s.Await(func() error { return s.expect("FLUSHALL", "OK") })
 		}})
 	}
-
-	faults = slices.DeleteFunc(append(faults, r.failoverFaults()...), func(f fault) bool { return !strings.Contains(f.name, r.storeFault) })
-	for i, f := range faults {
-		faults[i].do = func(ctx context.Context, p *instance, rng *rand.Rand) error {
-			return errors.Join(f.do(ctx, p, rng), r.awaitStore())
-		}
-	}
-	return faults
+	return append(faults, r.failoverFaults()...)
 }
 
 func (r *run) upstreamFaults() []fault {

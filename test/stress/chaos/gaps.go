@@ -26,6 +26,12 @@ func (s storage) hasGaps() bool {
 	return s.hasSentinel() && !strings.Contains(s.section, "wait_replicas") && !s.forgets
 }
 
+// excludesStarts reports whether f is one of the faults that must not overlap, because an instance
+// that starts during a partition has no protection.
+func (s storage) excludesStarts(f fault) bool {
+	return s.hasGaps() && (f.effect == stopsInstance || strings.HasPrefix(f.name, partitionPrefix))
+}
+
 // avoidGaps waits until the store must survive the fault f.
 func (r *run) avoidGaps(ctx context.Context, f fault) (err error) {
 	if !r.hasGaps() || f.effect != cutsOffAll {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -65,7 +66,11 @@ func (s storage) hasIndex() bool {
 func (r *run) dialMaster() (*goredis.Client, error) {
 	master := r.servers[0]
 	if r.multiServer() {
-		master, _, _ = roles(r.servers)
+		i := slices.IndexFunc(r.servers, (*server).isMaster)
+		if i < 0 {
+			return nil, errors.New("no server is a master")
+		}
+		master = r.servers[i]
 	}
 	// dial first, because go-redis would log its dial errors
 	if err := testenv.Dial(master.addr); err != nil {

@@ -81,6 +81,11 @@ func (r *run) startInstance() (err error) {
 			return err
 		}
 	}
+	if r.ha != nil {
+		if err := p.identify(); err != nil {
+			return err
+		}
+	}
 	if err := r.configure(p); err != nil {
 		return err
 	}
@@ -94,7 +99,7 @@ func (r *run) configure(p *instance) error {
 	var server string
 	switch {
 	case r.multiServer():
-		server = r.servers[len(r.servers)-1].shim.Addr()
+		server = r.servers[len(r.servers)-1].advertised()
 	case r.servers != nil:
 		server = p.store.Addr()
 	}
@@ -109,10 +114,14 @@ func (r *run) configuration(p *instance, server string) string {
 	if r.only == release {
 		policy = "release"
 	}
+	section := r.section
+	for i, s := range r.servers {
+		section = strings.ReplaceAll(section, fmt.Sprint("SERVER", i), s.addr)
+	}
 	return strings.NewReplacer("LISTEN", p.addr, "ADMIN", p.admin, "PROTOCOL", p.protocol, "UPSTREAM", p.upstream.Addr(), "SERVER", server, "DIR", p.dir,
 		"RESPONSE_TIMEOUT", responseTimeout.String(), "STORE_TIMEOUT", storeTimeout.String(), "LEASE", lease.String(), "POLICY", policy,
 		"OUTAGE_TIMEOUT", outageTimeout.String(), "WINDOW", fingerprintWindow.String()).
-		Replace(strings.NewReplacer("SECTION", r.section, "ROUTES", routes()).Replace(configuration))
+		Replace(strings.NewReplacer("SECTION", section, "ROUTES", routes()).Replace(configuration))
 }
 
 // reload changes the TTL in the instance's configuration file and waits until the instance has

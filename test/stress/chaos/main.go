@@ -50,6 +50,14 @@ func command(ctx context.Context, args []string) error {
 		return serveUpstream(ctx, args[1], args[2], args[3], args[4])
 	}
 
+	isolated := len(args) > 0 && args[0] == isolatedCommand
+	if isolated {
+		args = args[1:]
+		if err := prepareNamespace(); err != nil {
+			return err
+		}
+	}
+
 	var o options
 	flags := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	names := flags.String("store", defaultStores, "comma-separated stores to test, or safe, or all; five run concurrently (see test/stress/chaos/README.md)")
@@ -79,9 +87,18 @@ func command(ctx context.Context, args []string) error {
 	if o.storeFault != "" && (*write || *selftest) {
 		return errors.New("-store-fault can't be combined with -selftest or -write")
 	}
+	var selected []mutant
+	if *selftest {
+		if selected, *names = mutantsNamed(*filter); len(selected) == 0 {
+			return fmt.Errorf("-mutant: no name contains %q; see test/stress/chaos/selftest.go", *filter)
+		}
+	}
 	stores, err := storagesNamed(*names)
 	if err != nil {
 		return err
+	}
+	if !isolated && slices.ContainsFunc(stores, func(s storage) bool { return s.ha != nil }) {
+		return isolate(ctx, args)
 	}
 
 	dir, err := os.MkdirTemp("", "idemproxy-chaos-")
@@ -91,7 +108,7 @@ func command(ctx context.Context, args []string) error {
 	defer os.RemoveAll(dir)
 	fmt.Println("seed:", o.seed)
 	if *selftest {
-		return o.selftest(ctx, dir, *filter)
+		return o.selftest(ctx, dir, selected)
 	}
 
 	if o.version, err = testenv.SourceVersion(); err != nil {

@@ -58,6 +58,13 @@ func (n *nemesis) injectEach(ctx context.Context, faults []fault, rng *rand.Rand
 
 // apply injects, repairs, and records one fault. If that fails, it fails the run and returns false.
 func (n *nemesis) apply(ctx context.Context, f fault, instance int, rng *rand.Rand) bool {
+	if n.ha != nil && f.effect == cutsOffAll {
+		wait(ctx, calmTime)
+	}
+	if n.excludesStarts(f) {
+		n.starts.Lock()
+		defer n.starts.Unlock()
+	}
 	if err := n.avoidGaps(ctx, f); ctx.Err() != nil {
 		return false
 	} else if err != nil {
@@ -82,6 +89,18 @@ func (n *nemesis) count() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return len(n.events)
+}
+
+// hasInjected reports whether each of the faults has been injected and repaired at least once.
+func (n *nemesis) hasInjected(faults []fault) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, f := range faults {
+		if !slices.ContainsFunc(n.events, func(e event) bool { return e.name == f.name }) {
+			return false
+		}
+	}
+	return true
 }
 
 func upTo(rng *rand.Rand, d time.Duration) time.Duration {

@@ -68,7 +68,7 @@ func pgBouncer(s, db *server) error {
 
 // poolerHealthy returns nil if a query through PgBouncer succeeds.
 func poolerHealthy(servers []*server) error {
-	return testenv.WithConn("postgres://postgres@"+servers[1].addr+"/postgres?sslmode=disable", func(ctx context.Context, conn *pgx.Conn) error {
+	return testenv.WithConn(servers[1].postgresURL(), func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.Ping(ctx)
 	})
 }

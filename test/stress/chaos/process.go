@@ -21,6 +21,7 @@ type process struct {
 	name    string
 	dir     string
 	addr    string // listen address
+	busPort string // the second port of a Redis Cluster node
 	command []string
 	cred    *syscall.Credential
 	ready   func() error

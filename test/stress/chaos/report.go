@@ -12,12 +12,17 @@ import (
 // because a run leaves the rows of other stores unchanged.
 func (v *result) write() error {
 	found := []any{v.keyCount, v.faultCount}
+	table := "results"
+	if v.ha != nil {
+		table = "results of failovers"
+		found = []any{v.keyCount, v.exposed, v.faultCount, v.failovers, v.partitions}
+	}
 	// no configuration tolerates a mishandled or dropped key, so they have no columns
 	for _, n := range v.found[:mishandled] {
 		found = append(found, n)
 	}
 
-	return setRow("test/stress/chaos/README.md", "results", v.name, append(found, v.rejected, v.version))
+	return setRow("test/stress/chaos/README.md", table, v.name, append(found, v.rejected, v.version))
 }
 
 // setRow replaces a store's row in a Markdown table, or adds it as the first row. The table is

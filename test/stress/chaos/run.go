@@ -38,10 +38,12 @@ type run struct {
 	upstream process
 	gateway  *gateway
 	// URL of the service's database; empty unless the keys use the resending routes
-	database  string
-	instances []*instance
-	processes []*process // the servers, the upstream, and the instances
-	shims     []*shim
+	database   string
+	instances  []*instance
+	processes  []*process // the servers, the upstream, and the instances
+	shims      []*shim
+	partitions int        // those that have dropped packets
+	starts     sync.Mutex // see excludesStarts
 }
 
 // run performs a run and cleans up after it.
@@ -162,7 +164,7 @@ func (r *run) startStore() (err error) {
 		if err := r.register(&s.process, fmt.Sprintf("server-%d", i)); err != nil {
 			return err
 		}
-		if r.multiServer() {
+		if r.multiServer() && r.ha == nil {
 			if s.shim, err = r.newShim(s.addr); err != nil {
 				return err
 			}
@@ -170,7 +172,17 @@ func (r *run) startStore() (err error) {
 		if err := setUp(s, r.servers[0]); err != nil {
 			return err
 		}
+		if r.ha != nil {
+			if err := s.identify(); err != nil {
+				return err
+			}
+		}
 		if err := s.start(); err != nil {
+			return err
+		}
+	}
+	if r.attach != nil {
+		if err := r.attach(r.servers); err != nil {
 			return err
 		}
 	}
@@ -227,7 +239,9 @@ func (r *run) work(ctx context.Context, c *clients, n *nemesis) {
 	if r.hasIndex() {
 		all.Go(func() { r.watchIndex(ctx, c) })
 	}
-	unfinished := func() bool { return c.keyCount() < r.keys || n.count() < r.faults }
+	unfinished := func() bool {
+		return c.keyCount() < r.keys || n.count() < r.faults || r.ha != nil && !n.hasInjected(r.storeFaults())
+	}
 	for passed := time.Duration(0); ctx.Err() == nil && (passed < r.time || unfinished()); passed += time.Second {
 		if passed > 0 && passed%time.Minute == 0 {
 			fmt.Printf("%s: %d keys and %d faults so far\n", r.name, c.keyCount(), n.count())

@@ -13,17 +13,20 @@ type storage struct {
 	noRestarts bool // if true, the run never kills or drains an instance
 	// if true, even the first instance connects directly to the upstream
 	noGateway bool
-	// store settings; SERVER stands for the last server's address and DIR for the instance's
-	// directory
+	// store settings; SERVER stands for the last server's address, and DIR for the instance's
+	// directory; SERVER0 to SERVER5 are the servers of a highly available store
 	section string
 	// if set, all keys use routes with this policy; otherwise the workload is mixed
 	only    policy
 	forgets bool                  // the store can lose claims
 	flushes bool                  // an additional fault deletes all keys from Redis
 	setups  []setup               // one for each server
+	attach  func([]*server) error // if set, connects the servers after their first start
 	healthy func([]*server) error // health check for a multi-server store
+	ha      topology              // nil unless the store is highly available; see haFaults
 	// anomalies that are expected with this store; they are counted but don't fail the run
-	allows []anomaly
+	allows     []anomaly
+	recordLoss recordLoss
 }
 
 // A policy is a value of on_unknown_outcome.
@@ -46,15 +49,23 @@ func (s storage) atMostOnce() bool { return s.fails(executedTwice) }
 func (s storage) multiServer() bool { return len(s.setups) > 1 }
 
 // hasSentinel reports whether the instances find the master through Sentinel.
-func (s storage) hasSentinel() bool { return strings.HasPrefix(s.section, onSentinel) }
+func (s storage) hasSentinel() bool { return strings.Contains(s.section, "master_name") }
 
 // A server is one of a store's processes.
 type server struct {
 	process
-	// proxy whose address the server advertises to its peers; nil for a single-server store
+	// proxy in front of the server; nil for a single-server or highly available store
 	shim *shim
 	// simulates full storage for the given duration; nil for a Sentinel or a pooler
 	fill func(context.Context, time.Duration) error
+}
+
+// advertised returns the address at which the server's peers and the instances reach it.
+func (s *server) advertised() string {
+	if s.shim == nil {
+		return s.addr
+	}
+	return s.shim.Addr()
 }
 
 // A setup prepares the files and command line for server s. The store's first server is also passed
@@ -65,23 +76,45 @@ const onFile = `type: file, file: {path: "DIR/idemproxy.db"}`
 
 // The store sections of the configurations that use a server.
 const (
-	onRedis    = `type: redis, redis: {url: "redis://SERVER"}`
-	onEvicting = `type: redis, redis: {url: "redis://SERVER", require_noeviction: false}`
-	onSentinel = `type: redis, redis: {addresses: ["SERVER"], master_name: chaos`
-	onPostgres = `type: postgres, postgres: {url: "postgres://postgres@SERVER/postgres?sslmode=disable"}`
+	onRedis     = `type: redis, redis: {url: "redis://SERVER"}`
+	onEvicting  = `type: redis, redis: {url: "redis://SERVER", require_noeviction: false}`
+	onSentinel  = `type: redis, redis: {addresses: ["SERVER"], master_name: chaos`
+	onSentinels = `type: redis, redis: {addresses: ["SERVER3", "SERVER4", "SERVER5"], master_name: chaos`
+	onCluster   = `type: redis, redis: {addresses: ["SERVER0", "SERVER1", "SERVER2", "SERVER3", "SERVER4", "SERVER5"], wait_replicas: 1}`
+	onStandby   = `type: postgres, postgres: {url: "postgres://postgres@SERVER0,SERVER1/postgres?sslmode=disable"}`
+	onPostgres  = `type: postgres, postgres: {url: "postgres://postgres@SERVER/postgres?sslmode=disable"}`
 )
 
 // storages returns all store configurations, starting with those that guarantee at-most-once
 // execution.
 func storages() []storage {
 	one := func(s setup) []setup { return []setup{s} }
-	group := []setup{replicatedRedis, replicatedRedis, sentinel}
-	// A failover may lose a record that has already been replayed. The record is missing until its
-	// instance writes it again, or for good if that instance exits. See docs/operations/stores.md.
+	group := []setup{replicatedRedis, replicatedRedis, sentinel(1)}
 	losesRecords := []anomaly{forgotten, contradictory}
 	losesClaims := append([]anomaly{executedTwice, changed, rejectedWithoutCause}, losesRecords...)
 	evicting := redis(durable+"maxmemory-policy allkeys-lru\n", "8mb")
+	slots := slotRanges()
 	return []storage{
+		// three Sentinels and two replicas
+		{
+			name: "sentinel-ha", section: onSentinels + `}`,
+			setups: sentinelSetups(), healthy: sentinels{}.healthy, ha: sentinels{}, recordLoss: losesCutOffRecords,
+		},
+		// the same with wait_replicas
+		{
+			name: "sentinel-wait-ha", section: onSentinels + `, wait_replicas: 2}`,
+			setups: sentinelSetups(), healthy: sentinels{}.healthy, ha: sentinels{}, recordLoss: losesUnconfirmedRecords,
+		},
+		// a Redis Cluster whose masters have replicas
+		{
+			name: "cluster-ha", section: onCluster,
+			setups: clusterSetups(), attach: attachReplicas, healthy: cluster{}.healthy, ha: cluster{}, recordLoss: losesUnconfirmedRecords,
+		},
+		// PostgreSQL with a synchronous standby
+		{
+			name: "postgres-ha", section: onStandby,
+			setups: standbySetups(), attach: attachStandby, healthy: standby{}.healthy, ha: standby{},
+		},
 		{name: "postgres", section: onPostgres, setups: one(postgres())},
 		// PostgreSQL with synchronous_commit=off
 		{
@@ -122,17 +155,17 @@ func storages() []storage {
 		// Redis with failover, wait_replicas: 1
 		{
 			name:    "redis-sentinel",
-			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicationHealthy, allows: losesRecords,
+			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicationHealthy, recordLoss: losesUnconfirmedRecords,
 		},
 		// Redis with failover, no wait_replicas
 		{
 			name:    "redis-failover",
-			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, allows: losesRecords,
+			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, recordLoss: losesUnconfirmedRecords,
 		},
 		// a Redis Cluster of three masters
 		{
 			name: "redis-cluster", section: onRedis,
-			setups: []setup{clusterNode("0 5460"), clusterNode("5461 10922"), clusterNode("10923 16383")}, healthy: clusterHealthy,
+			setups: []setup{clusterNode(slots[0], ""), clusterNode(slots[1], ""), clusterNode(slots[2], "")}, healthy: clusterHealthy,
 		},
 		// Redis with appendfsync always
 		{name: "redis", section: onRedis, setups: one(redis(durable, "0"))},
