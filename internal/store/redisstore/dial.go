@@ -152,20 +152,6 @@ func (d dialer) hello(ctx context.Context, conn net.Conn) ([]byte, error) {
 	return reply, conn.SetDeadline(time.Time{})
 }
 
-// readInfo sends INFO on a connection that go-redis isn't using. The result has no fields if the
-// server rejects the command.
-func readInfo(ctx context.Context, conn net.Conn) (map[string]string, error) {
-	deadline, _ := ctx.Deadline()
-	if err := conn.SetDeadline(deadline); err != nil {
-		return nil, err
-	}
-	reply, err := roundTrip(conn, []string{"info"})
-	if err != nil {
-		return nil, fmt.Errorf("send INFO: %w", err)
-	}
-	return parseInfo(string(reply)), conn.SetDeadline(time.Time{})
-}
-
 // roundTrip sends a command and returns the raw RESP2 reply.
 func roundTrip(conn net.Conn, args []string) ([]byte, error) {
 	request := fmt.Appendf(nil, "*%d\r\n", len(args))

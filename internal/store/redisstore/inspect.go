@@ -37,11 +37,10 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 func (s *Store) inspectMaster(
 	ctx context.Context, master *redis.Client,
 ) (summary string, warnings []string, err error) {
-	text, err := master.Info(ctx).Result()
+	info, err := queryInfo(ctx, master)
 	if isUnavailable(err) {
 		return "", nil, err
 	}
-	info := parseInfo(text)
 
 	found, err := s.checkMaster(ctx, master)
 	for _, w := range found {
@@ -54,7 +53,7 @@ func (s *Store) inspectMaster(
 	}
 
 	persistence := "appendonly no"
-	if info["aof_enabled"] != "0" {
+	if !info.lacksAOF {
 		config, err := master.ConfigGet(ctx, "appendfsync").Result()
 		if isUnavailable(err) {
 			return "", nil, err
@@ -68,19 +67,19 @@ func (s *Store) inspectMaster(
 
 	replicas, risks, err := s.inspectReplicas(ctx, master, info)
 	summary = fmt.Sprintf("%s, maxmemory-policy %s, replicas %s",
-		persistence, cmp.Or(info["maxmemory_policy"], "unknown"), replicas)
+		persistence, cmp.Or(info.evictionPolicy, "unknown"), replicas)
 	return summary, append(warnings, risks...), err
 }
 
 // inspectReplicas returns the number of a master's replicas or "unknown", and a warning if changes
 // don't wait for all of them.
 func (s *Store) inspectReplicas(
-	ctx context.Context, master *redis.Client, info map[string]string,
+	ctx context.Context, master *redis.Client, info serverInfo,
 ) (count string, warnings []string, err error) {
-	count = info["connected_slaves"]
-	replicas, _ := strconv.Atoi(count)
+	replicas := info.connected
+	count = strconv.Itoa(replicas)
 	switch {
-	case hidesReplicas(info):
+	case !info.listsReplicas:
 		replicas, err = s.countReplicas(ctx, master)
 		count = strconv.Itoa(replicas)
 		if err != nil {

@@ -34,7 +34,7 @@ type sharedRoster struct {
 
 // inheritRoster reads the entry before the master is first observed. It fails only if the master
 // is unavailable, as it is while it loads its data.
-func (s *Store) inheritRoster(ctx context.Context, master *redis.Client, info map[string]string) error {
+func (s *Store) inheritRoster(ctx context.Context, master *redis.Client, info serverInfo) error {
 	if s.shared.isRead.Load() || s.isCluster() || !s.observesReplicas(info) {
 		return nil
 	}
