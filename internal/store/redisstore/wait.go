@@ -54,7 +54,7 @@ func (s *Store) sendQueries(ctx context.Context, queries ...*replicaQuery) {
 	}
 	replicas := 0
 	for _, q := range queries {
-		q.touch = redis.NewCmd(ctx, "eval", luaTouch, 1, s.key(q.id))
+		q.touch = redis.NewCmd(ctx, "eval", &s.touch, 1, s.key(q.id))
 		replicas = max(replicas, q.replicas)
 	}
 	wait := redis.NewCmd(ctx, "wait", replicas, driver.Millis(s.waitLimit()))
