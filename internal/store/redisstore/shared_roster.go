@@ -45,7 +45,7 @@ func (s *Store) inheritRoster(ctx context.Context, master *redis.Client, info se
 
 	s.shared.inherit.Do(func() {
 		// A server that has taken over may still have its predecessor's roster.
-		if fields := strings.Fields(text); len(fields) > 1 && fields[0] != predecessorOf(info, time.Time{}) {
+		if fields := strings.Fields(text); len(fields) > 1 && !info.hasReplaced(time.Time{}, fields[0]) {
 			s.stateOf(master).replicas.Inherit(semisync.Roster{ReplicationID: fields[0], Addresses: fields[1:]})
 			s.shared.exists.Store(true)
 		}
