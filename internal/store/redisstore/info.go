@@ -33,6 +33,7 @@ type serverInfo struct {
 	listsReplicas bool
 	connected     int      // replicas in any state
 	online        []string // the addresses of those that have finished their synchronization
+	silent        int      // how many of those have stopped acknowledging
 	hasBacklog    bool     // a replica has connected recently
 }
 
@@ -92,8 +93,13 @@ func parseInfo(text string) serverInfo {
 	isUnlisted := f["connected_slaves"] != "0" && f["slave0"] == ""
 	info.listsReplicas = !isUnlisted && !strings.HasPrefix(f["slave0"], "ip=0.0.0.0,")
 	for i := range info.connected {
-		if replica := parseFields(f["slave"+strconv.Itoa(i)], ",", "="); replica["state"] == "online" {
-			info.online = append(info.online, net.JoinHostPort(replica["ip"], replica["port"]))
+		replica := parseFields(f["slave"+strconv.Itoa(i)], ",", "=")
+		if replica["state"] != "online" {
+			continue
+		}
+		info.online = append(info.online, net.JoinHostPort(replica["ip"], replica["port"]))
+		if replica.number("lag") >= 2 { // in whole seconds; a replica acknowledges once a second
+			info.silent++
 		}
 	}
 	return info

@@ -31,6 +31,12 @@ func (s *Store) Inspect(ctx context.Context) (settings, warnings []string, err e
 	if _, reason, _ := s.probeIndex(ctx); reason != "" {
 		settings = append(settings, "no index of unfinished keys, because "+reason)
 	}
+	if s.sentinels != nil {
+		s.runInquiry(ctx)
+	}
+	for _, w := range s.checkSentinels(0) {
+		warnings = append(warnings, w.Text)
+	}
 	return settings, warnings, nil
 }
 

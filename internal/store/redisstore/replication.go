@@ -134,10 +134,17 @@ func (s *Store) replicatedVersion(ctx context.Context, id driver.ID) (version st
 		return "", err
 	}
 	reply, err := s.askReplicas(ctx, id, s.waitReplicas)
-	s.stateOf(master).replicated.Store(reply.replicas >= s.waitReplicas)
-	switch {
-	case err != nil:
+	state := s.stateOf(master)
+	state.replicated.Store(reply.replicas >= s.waitReplicas)
+	if err != nil {
 		return "", err
+	}
+
+	missing := int64(max(s.waitReplicas-reply.replicas, 0))
+	if previous := state.missing.Swap(missing); previous != missing {
+		s.reportReplicas()
+	}
+	switch {
 	case reply.refusal != nil:
 		return "", fmt.Errorf("the server rejected the WAIT command, which wait_replicas needs for every claim; allow the command or remove wait_replicas: %w", reply.refusal)
 	case reply.replicas < s.waitReplicas:

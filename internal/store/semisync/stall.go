@@ -1,6 +1,9 @@
 package semisync
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // maxGap is the most that the time between two of a master's answers adds to a stall. Waiting
 // changes ask more often than that, so a longer gap means that the master was down. That time must
@@ -11,14 +14,15 @@ const maxGap = 5 * MaxLag
 // recoveries.
 type stall struct {
 	length    time.Duration
-	countedAt time.Time // when length was last updated; zero unless an awaited replica is behind
+	began     time.Time // zero unless an awaited replica is behind
+	countedAt time.Time // when length was last updated
 	ended     time.Time
 	// successor is the address of the replica that has been promoted, or "".
 	successor string
 }
 
 // active reports whether an awaited replica is behind.
-func (s *stall) active() bool { return !s.countedAt.IsZero() }
+func (s *stall) active() bool { return !s.began.IsZero() }
 
 // limit returns how long the stall may last.
 func (s *stall) limit() time.Duration {
@@ -39,6 +43,7 @@ func (s *stall) extend() time.Duration {
 		s.length = 0
 	}
 	s.countedAt = time.Now()
+	s.began = cmp.Or(s.began, s.countedAt)
 	return s.length
 }
 

@@ -31,6 +31,7 @@ func TestClaimWaitsForRedisReplica(t *testing.T) {
 	before := claims()
 	p.Send(t, rejected).WantRejected(t, 503, "store_unavailable")
 	up.WantKeyExecutions(t, rejected.Key, 0)
+	awaitReplicasBehind(t, p, 1)
 	if after := claims(); before != 2 || after > before {
 		t.Errorf("got %d keys before the rejected claim and %d after its rollback, want 2 and no increase", before, after)
 	}
@@ -42,6 +43,7 @@ func TestClaimWaitsForRedisReplica(t *testing.T) {
 
 	replica.Restart()
 	p.SendUntilFinal(t, rejected).WantFresh(t, 201)
+	awaitReplicasBehind(t, p, 0)
 
 	replica.Pause() // connected, but unresponsive
 	unacked := harness.Request{Key: harness.NewKey(), Body: "m"}

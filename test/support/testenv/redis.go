@@ -120,7 +120,7 @@ type RedisServer struct {
 // It skips the test under the same conditions as RequireProgram.
 func StartRedis(t testing.TB, args ...string) *RedisServer {
 	t.Helper()
-	s := newRedisServer(t, args...)
+	s := NewRedisServer(t, args...)
 	must(t, s.Start())
 	return s
 }
@@ -129,14 +129,15 @@ func StartRedis(t testing.TB, args ...string) *RedisServer {
 // over once the master has been unreachable for half a second.
 func StartSentinel(t testing.TB, name string, master *RedisServer) *RedisServer {
 	t.Helper()
-	s := newRedisServer(t, "--sentinel")
+	s := NewRedisServer(t, "--sentinel")
 	must(t, s.Configure("sentinel monitor "+name+" 127.0.0.1 "+strconv.Itoa(master.port)+" 1\n"+
 		"sentinel down-after-milliseconds "+name+" 500\nsentinel failover-timeout "+name+" 3000\n"))
 	must(t, s.Start())
 	return s
 }
 
-func newRedisServer(t testing.TB, args ...string) *RedisServer {
+// NewRedisServer is like StartRedis, but leaves the start to the caller.
+func NewRedisServer(t testing.TB, args ...string) *RedisServer {
 	t.Helper()
 	RequireProgram(t, "redis-server")
 	s, err := NewRedis(t.TempDir(), FreePort(), args...)

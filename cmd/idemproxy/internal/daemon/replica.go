@@ -9,9 +9,12 @@ import (
 )
 
 // reportReplicas updates the log, the metric, and the health condition with the number of replicas
-// that the store no longer waits for.
+// that are behind.
 func (d *Daemon) reportReplicas(behind int) {
 	d.metrics.ReplicasBehind.Set(float64(behind))
+	if d.config.initial.Store.Redis.WaitReplicas != nil {
+		return // the store rejects new keys instead, which the health monitor reports
+	}
 	if behind == 0 {
 		d.replicaBehind.Store(nil)
 		d.log.Info("store replicas have caught up")

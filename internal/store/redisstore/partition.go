@@ -1,0 +1,80 @@
+package redisstore
+
+import (
+	"context"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"idemproxy/internal/store/driver"
+	"idemproxy/internal/store/semisync"
+)
+
+// This file gives package semisync the facts that it needs to tell a partition from the loss of
+// replicas. It applies only if s.sentinels is set.
+
+// weaknessGrace is how long the Sentinels may take to meet before Check warns about them.
+const weaknessGrace = 12 * time.Second
+
+// cutOff returns driver.ErrCutOff if Sentinel may be about to replace the master.
+func (s *Store) cutOff() error {
+	if s.sentinels == nil || !s.replicasOf(rosterID).CutOff() {
+		return nil
+	}
+	s.inquire()
+	return driver.ErrCutOff
+}
+
+// inquire queries the master and the Sentinels in the background, if that is due.
+func (s *Store) inquire() {
+	if s.sentinels == nil {
+		return
+	}
+	if delay, due := s.replicasOf(rosterID).BeginInquiry(); due {
+		time.AfterFunc(delay, func() { s.runInquiry(context.Background()) })
+	}
+}
+
+// runInquiry reads the master's INFO on an open connection, because a new one needs a Sentinel. It
+// then queries the Sentinels. The periodic check reports errors.
+func (s *Store) runInquiry(ctx context.Context) {
+	master := s.client().(*redis.Client)
+	infoCtx, cancel := s.timeout.Apply(ctx)
+	defer cancel()
+	info, err := queryInfo(infoCtx, master)
+	if err != nil {
+		return
+	}
+	s.observeLink(master, info)
+
+	state := s.stateOf(master)
+	s.sentinels.queryAll(ctx, state.replicas.SentinelAddresses(), func(t semisync.Testimony) {
+		// The client's own Sentinel may be cut off too, and then announces no failover.
+		if isReplaced := state.replicas.Hear(t); isReplaced {
+			s.lookForSuccessor(state, rosterID)
+		}
+	})
+}
+
+// observeLink records what master says about its replicas. It ignores the client of a search, which
+// may have found a server that claims don't reach yet.
+func (s *Store) observeLink(master *redis.Client, info serverInfo) {
+	if s.sentinels != nil && master == s.client() && s.observesReplicas(info) {
+		s.stateOf(master).replicas.ObserveLink(semisync.Link{RunID: info.runID, Online: len(info.online), Silent: info.silent})
+	}
+}
+
+// checkSentinels returns a warning if the Sentinels can't prevent duplicates in a partition.
+func (s *Store) checkSentinels(grace time.Duration) []driver.Warning {
+	if s.sentinels == nil {
+		return nil
+	}
+	weakness := s.replicasOf(rosterID).Weakness(grace)
+	if s.hasHiddenReplicas.Load() {
+		weakness = "INFO hides its replicas. Give the Redis user +info"
+	}
+	if weakness == "" {
+		return nil
+	}
+	return []driver.Warning{{Text: "Redis forgets keys in a partition: " + weakness + ", or set wait_replicas"}}
+}

@@ -1,0 +1,160 @@
+package semisync
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"time"
+)
+
+// An inquiry is a store's query of the master's Link, and of each Sentinel's Testimony. The pause
+// between two inquiries is an eighth of the time since their cause arose, within these limits.
+const (
+	shortestPause = 250 * time.Millisecond
+	urgentPause   = 2 * time.Second  // the longest while changes wait or are rejected
+	routinePause  = 30 * time.Second // the longest at other times
+	// hiccup is how long a stall must last to cause inquiries. A Sentinel pings once a second, so
+	// it may have no news earlier.
+	hiccup = time.Second
+)
+
+// A Link is what the master that gets the store's writes reports about its replicas.
+type Link struct {
+	RunID  string
+	Online int // the number of replicas that it lists
+	Silent int // those of them that have stopped acknowledging
+}
+
+func (l Link) isAllSilent() bool { return l.Online > 0 && l.Silent == l.Online }
+
+// A partition decides whether a master may be cut off from most Sentinels.
+type partition struct {
+	link      Link
+	linkedAt  time.Time // when the master was first seen with its replicas
+	witnesses witnesses
+	askedAt   time.Time
+	doubt     doubt
+}
+
+// A doubt is a silence of replicas that the Sentinels have not explained. The zero value is none.
+type doubt struct {
+	since   time.Time
+	online  int // the number of replicas that the master listed then
+	awaited int // the number that changes waited for
+}
+
+func (d doubt) active() bool { return !d.since.IsZero() }
+
+// suspect is called when changes no longer wait for replicas that have not acknowledged since the
+// given time.
+func (p *partition) suspect(since time.Time, awaited int) {
+	isUnexplained := p.link.Silent > 0 && !p.witnesses.vouchSince(since)
+	if isUnexplained && p.witnesses.canVouch(since) && !p.doubt.active() {
+		p.doubt = doubt{since: since, online: p.link.Online, awaited: awaited}
+	}
+}
+
+// CutOff reports whether the master has lost replicas, and may have lost most Sentinels too. No
+// change then counts as stored, because a failover may be about to replace it.
+func (m *Master) CutOff() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.partition.doubt.active()
+}
+
+// ObserveLink records l. A store without Sentinels need not call it.
+func (m *Master) ObserveLink(l Link) {
+	defer m.update()()
+	p := &m.partition
+	previous := p.link
+	p.link = l
+	if l.RunID != previous.RunID || previous.Online == 0 {
+		p.linkedAt = time.Now()
+	}
+
+	switch {
+	case l.RunID != previous.RunID:
+		p.doubt = doubt{}
+	case p.doubt.active() && l.Online-l.Silent >= p.doubt.online:
+		m.endDoubt()
+	case m.awaited == 0 && l.isAllSilent() && !previous.isAllSilent(): // they were behind already
+		p.suspect(time.Now(), 0)
+	}
+}
+
+// Hear records a Sentinel's testimony, unless it is about another master. It reports whether that
+// other master may have replaced one that is cut off.
+func (m *Master) Hear(t Testimony) (isReplaced bool) {
+	defer m.update()()
+	p := &m.partition
+	if t.Master != p.link.RunID {
+		return t.Master != "" && p.doubt.active()
+	}
+
+	if p.witnesses == nil {
+		p.witnesses = witnesses{}
+	}
+	if !p.doubt.active() {
+		p.witnesses.forgetOld()
+	}
+	p.witnesses.hear(t, cmp.Or(p.doubt.since, m.stall.began))
+	if p.doubt.active() && p.witnesses.vouchSince(p.doubt.since) {
+		m.endDoubt()
+	}
+	return false
+}
+
+// endDoubt makes changes wait for the replicas again, because a partition can heal in the middle of
+// a failover.
+func (m *Master) endDoubt() {
+	m.awaited = max(m.awaited, m.partition.doubt.awaited)
+	m.partition.doubt = doubt{}
+}
+
+// BeginInquiry reports whether an inquiry is due. The caller must then wait for the delay, which
+// spreads the instances' queries over time, and call ObserveLink and Hear in the background. A
+// store calls BeginInquiry periodically, while a change waits, and when it rejects one.
+func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := &m.partition
+	var pause time.Duration
+	switch {
+	case p.doubt.active():
+		pause = min(time.Since(p.doubt.since)/8, urgentPause)
+	case m.stall.active() && time.Since(m.stall.began) >= hiccup:
+		pause = min(time.Since(m.stall.began)/8, urgentPause)
+	case p.link.Online > 0:
+		pause = min(time.Since(p.linkedAt)/8, routinePause)
+		delay = rand.N(pause + 1)
+	default:
+		return 0, false
+	}
+
+	if time.Since(p.askedAt) < max(pause, shortestPause) {
+		return 0, false
+	}
+	p.askedAt = time.Now()
+	return delay, true
+}
+
+// SentinelAddresses returns the addresses that the witnesses have listed, with repetitions.
+func (m *Master) SentinelAddresses() (addresses []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, one := range m.partition.witnesses {
+		addresses = append(addresses, one.Peers...)
+	}
+	return addresses
+}
+
+// Weakness returns why a partition can make the master's keys run twice, with the remedy, or "". It
+// returns "" if the master has no replica, or has had its replicas for less than the grace period.
+func (m *Master) Weakness(grace time.Duration) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := &m.partition
+	if p.link.Online == 0 || time.Since(p.linkedAt) < grace || p.doubt.active() {
+		return ""
+	}
+	return p.witnesses.weakness()
+}
