@@ -9,14 +9,16 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
+	"idemproxy/internal/control"
+	"idemproxy/internal/control/keyadmin"
 	"idemproxy/internal/dedup"
-	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
+	"idemproxy/internal/proxy"
 )
 
 // TestSeriesStartAtZero checks the initial values. TestMetricsReference checks which series exist.
 func TestSeriesStartAtZero(t *testing.T) {
-	m := metrics.New("1.2.3", labels.All())
+	m := newMetrics("1.2.3")
 	m.Route("payments")
 	if got := nonzeroSeries(t, m); len(got) != 0 {
 		t.Errorf("got nonzero series %v, want none", got)
@@ -35,7 +37,7 @@ func TestSeriesStartAtZero(t *testing.T) {
 }
 
 func TestRouteHasOnlyHistogramsThatItUses(t *testing.T) {
-	m := metrics.New("1.2.3", labels.All())
+	m := newMetrics("1.2.3")
 	r := m.Route("payments")
 	for _, want := range []int{0, 1} {
 		got := scrape(t, m)
@@ -184,7 +186,7 @@ func TestEvents(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := metrics.New("test", labels.All())
+			m := newMetrics("test")
 			test.event(m, m.Route("payments"))
 			if got := nonzeroSeries(t, m); !maps.Equal(got, test.want) {
 				t.Errorf("got %v\nwant %v", got, test.want)
@@ -196,7 +198,7 @@ func TestEvents(t *testing.T) {
 func TestRejectedCountsByCode(t *testing.T) {
 	check := func(code, series string) {
 		t.Helper()
-		m := metrics.New("test", labels.All())
+		m := newMetrics("test")
 		m.Route("payments").Rejected(code, time.Millisecond)
 		want := map[string]float64{
 			"idemproxy_requests_total{outcome=rejected,route=payments}":   1,
@@ -207,17 +209,17 @@ func TestRejectedCountsByCode(t *testing.T) {
 			t.Errorf("%s: got %v\nwant %v", code, got, want)
 		}
 	}
-	for _, code := range labels.All().Conflicts {
+	for _, code := range proxy.MetricLabels().Conflicts {
 		check(code, "idemproxy_conflicts_total{reason="+code+",route=payments}")
 	}
-	for _, code := range labels.All().Rejects {
+	for _, code := range proxy.MetricLabels().Rejects {
 		check(code, "idemproxy_rejects_total{reason="+code+",route=payments}")
 	}
 }
 
 // Cardinality must stay bounded even if a caller passes an arbitrary label value.
 func TestUnknownLabelValuesAreCountedAsOther(t *testing.T) {
-	m := metrics.New("test", labels.All())
+	m := newMetrics("test")
 	r := m.Route("payments")
 	for _, foreign := range []string{"key-4711", "", "a\xff\n\"}", strings.Repeat("x", 10000)} {
 		r.Rejected(foreign, time.Millisecond)
@@ -239,7 +241,7 @@ func TestUnknownLabelValuesAreCountedAsOther(t *testing.T) {
 }
 
 func TestRouteIsCachedByName(t *testing.T) {
-	m := metrics.New("test", labels.All())
+	m := newMetrics("test")
 	var same sync.Map
 	var group sync.WaitGroup
 	for range 16 {
@@ -264,7 +266,7 @@ func TestRouteIsCachedByName(t *testing.T) {
 }
 
 func TestLint(t *testing.T) {
-	m := metrics.New("test", labels.All())
+	m := newMetrics("test")
 	m.Route("payments")
 	problems, err := promlint.New(strings.NewReader(fetchMetrics(t, m, ""))).Lint()
 	if err != nil {
@@ -278,14 +280,14 @@ func TestLint(t *testing.T) {
 }
 
 func TestHandlerServesOpenMetrics(t *testing.T) {
-	m := metrics.New("test", labels.All())
+	m := newMetrics("test")
 	if text := fetchMetrics(t, m, "application/openmetrics-text;version=1.0.0"); !strings.HasSuffix(text, "# EOF\n") {
 		t.Error("response does not end with the OpenMetrics EOF marker")
 	}
 }
 
 func TestHotPathDoesNotAllocate(t *testing.T) {
-	m := metrics.New("test", labels.All())
+	m := newMetrics("test")
 	r := m.Route("payments")
 	allocs := testing.AllocsPerRun(100, func() {
 		r.InFlight.Inc()
@@ -299,4 +301,12 @@ func TestHotPathDoesNotAllocate(t *testing.T) {
 	if allocs != 0 {
 		t.Errorf("got %v allocations per request, want 0", allocs)
 	}
+}
+
+// newMetrics returns the metrics as the daemon creates them.
+func newMetrics(version string) *metrics.Metrics {
+	labels := proxy.MetricLabels()
+	labels.Reloads = metrics.Values(control.ReloadResults()...)
+	labels.Actions = metrics.Values(keyadmin.ActionResolve, keyadmin.ActionPurge)
+	return metrics.New(version, labels)
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 
-	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
 )
 
@@ -104,7 +103,7 @@ The standard ` + "`go_*`" + ` (goroutines, memory, garbage collection) and ` + "
 // registered returns idemproxy's own metric families, keyed by name without the prefix.
 func registered(t *testing.T) map[string]*dto.MetricFamily {
 	t.Helper()
-	m := metrics.New("1.2.3", labels.All())
+	m := newMetrics("1.2.3")
 	r := m.Route("payments")
 	r.EnableObserveMode()
 	useHistograms(r)

@@ -7,12 +7,11 @@ import (
 	"time"
 
 	"idemproxy/internal/dedup"
-	"idemproxy/internal/labels"
 	"idemproxy/internal/metrics"
 )
 
 func TestTotalsAgreeWithScrape(t *testing.T) {
-	m := metrics.New("test", labels.All())
+	m := newMetrics("test")
 	m.Route("idle")
 	r := m.Route("payments")
 	r.Executed(time.Second, 4*time.Second)
