@@ -132,7 +132,7 @@ func (s *keyStore) copyOnlyEntry(n int) error {
 	if err != nil {
 		return err
 	}
-	keys, err := store.Open(cfg.Store.WithoutMaintenance())
+	keys, err := store.Open(cfg.Store.WithoutMaintenance(), nil)
 	if err != nil {
 		return err
 	}

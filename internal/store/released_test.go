@@ -28,7 +28,7 @@ func TestReleasedMarksOfSuccesses(t *testing.T) {
 			c.KeyPrefix = "idem:"
 			c.Timeout = time.Minute
 			restore(t, &c, readDump(t, "../../test/e2e/smoke/testdata/1.1.0/"+kind+"-plain.json.gz"))
-			s, err := store.Open(c.WithoutMaintenance())
+			s, err := store.Open(c.WithoutMaintenance(), nil)
 			noError(t, err)
 			defer s.Close()
 

@@ -16,7 +16,7 @@ func open(t *testing.T, change func(*store.Config)) driver.Store {
 	t.Helper()
 	c := store.DefaultConfig()
 	change(&c)
-	s, err := store.Open(c)
+	s, err := store.Open(c, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +71,7 @@ func TestValidate(t *testing.T) {
 			if got := strings.Join(paths, " "); got != tc.paths {
 				t.Errorf("got errors at %q, want %q", got, tc.paths)
 			}
-			if s, err := store.Open(c); err == nil {
+			if s, err := store.Open(c, nil); err == nil {
 				_ = s.Close()
 				if tc.paths != "" {
 					t.Error("Open accepted an invalid configuration")

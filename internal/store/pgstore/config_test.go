@@ -43,7 +43,7 @@ func TestValidate(t *testing.T) {
 	}
 	bad := pgstore.DefaultConfig()
 	bad.URL = "postgres://u:" + password + "@h/d?sslmode=none"
-	if _, err := pgstore.Open(bad, "", 1); err == nil || strings.Contains(err.Error(), password) {
+	if _, err := pgstore.Open(bad, "", 1, nil); err == nil || strings.Contains(err.Error(), password) {
 		t.Errorf("Open: got %v, want an error without the password", err)
 	}
 }

@@ -81,7 +81,7 @@ func TestPartialIndex(t *testing.T) {
 		CREATE POLICY slow ON idemproxy.idempotency_keys USING (slow(state))`)
 	c := pgstore.DefaultConfig()
 	c.URL = setting.Secret(strings.Replace(server.URL(), "postgres@", "reader@", 1))
-	reader, err := pgstore.Open(c, "p:", 5*time.Second)
+	reader, err := pgstore.Open(c, "p:", 5*time.Second, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +206,7 @@ func TestIndexBuildYieldsToPgBouncerClients(t *testing.T) {
 	server := startUnindexed(t)
 	c := pgstore.DefaultConfig()
 	c.URL = setting.Secret(testenv.StartPgBouncerWithPool(t, server, 1))
-	s, err := pgstore.Open(c, "p:", 5*time.Second)
+	s, err := pgstore.Open(c, "p:", 5*time.Second, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

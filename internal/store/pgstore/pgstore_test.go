@@ -23,7 +23,7 @@ func open(t testing.TB, url, prefix string, change func(*pgstore.Config)) *pgsto
 	if change != nil {
 		change(&c)
 	}
-	s, err := pgstore.Open(c, cmp.Or(prefix, newPrefix()), 20*time.Second)
+	s, err := pgstore.Open(c, cmp.Or(prefix, newPrefix()), 20*time.Second, nil)
 	if err != nil {
 		t.Fatalf("Open: %v", err)
 	}

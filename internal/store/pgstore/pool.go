@@ -13,6 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"idemproxy/internal/livefile"
 )
 
 const (
@@ -50,7 +52,7 @@ var (
 // newPool creates the connection pool. Connections are established on demand in the background. If
 // a caller times out while connecting, the attempt continues and a later caller can use the
 // connection.
-func (c Config) newPool() (*pgxpool.Pool, error) {
+func (c Config) newPool(reloadFailed livefile.Reporter) (*pgxpool.Pool, error) {
 	pool, err := c.parse()
 	if err != nil {
 		return nil, err
@@ -81,7 +83,7 @@ func (c Config) newPool() (*pgxpool.Pool, error) {
 		}
 	}
 
-	pool.BeforeConnect = newRenewer(c, pool.ConnConfig).beforeConnect
+	pool.BeforeConnect = newRenewer(c, pool.ConnConfig, reloadFailed).beforeConnect
 	return pgxpool.NewWithConfig(context.Background(), pool)
 }
 

@@ -15,7 +15,7 @@ func TestURLOverridesIdleDefaults(t *testing.T) {
 	} {
 		c := DefaultConfig()
 		c.URL = "postgres://127.0.0.1/db" + query
-		pool, err := c.newPool()
+		pool, err := c.newPool(nil)
 		if err != nil {
 			t.Fatal(err)
 		}

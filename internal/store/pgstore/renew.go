@@ -12,6 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/time/rate"
+
+	"idemproxy/internal/livefile"
 )
 
 // A renewer gives each new connection the current credentials and CA certificates. It is safe for
@@ -23,17 +25,19 @@ import (
 type renewer struct {
 	config  Config
 	address string // the URL at startup, which still decides the hosts and how TLS is used
-	reports rate.Sometimes
+
+	reloadFailed livefile.Reporter // may be nil
+	reports      rate.Sometimes
 
 	mu    sync.Mutex
 	trust *tls.Config     // has the most recent usable CA certificates; nil without a CA file
 	login *pgx.ConnConfig // has the credentials of the most recent usable URL
 }
 
-func newRenewer(c Config, first *pgx.ConnConfig) *renewer {
+func newRenewer(c Config, first *pgx.ConnConfig, reloadFailed livefile.Reporter) *renewer {
 	return &renewer{
 		config: c, address: first.ConnString(), trust: findTrust(first), login: first.Copy(),
-		reports: rate.Sometimes{Interval: time.Minute},
+		reloadFailed: reloadFailed, reports: rate.Sometimes{Interval: time.Minute},
 	}
 }
 
@@ -78,8 +82,8 @@ func (r *renewer) updateTrust(parsed *pgxpool.Config, err error) {
 		r.trust = findTrust(parsed.ConnConfig)
 	}
 
-	if err != nil && r.config.ReloadFailed != nil {
-		r.reports.Do(func() { r.config.ReloadFailed(nil, err) })
+	if err != nil && r.reloadFailed != nil {
+		r.reports.Do(func() { r.reloadFailed(nil, err) })
 	}
 }
 

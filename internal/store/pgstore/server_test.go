@@ -108,7 +108,7 @@ func testReplaysTakeNoLock(t *testing.T, server *testenv.PostgresServer) {
 	}
 	cfg := pgstore.DefaultConfig()
 	cfg.URL = setting.Secret(server.URL())
-	shortTimeout, err := pgstore.Open(cfg, prefix, 500*time.Millisecond)
+	shortTimeout, err := pgstore.Open(cfg, prefix, 500*time.Millisecond, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

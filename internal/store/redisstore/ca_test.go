@@ -71,11 +71,11 @@ func TestCAFileIsReloaded(t *testing.T) {
 			}
 			trust(oldCert)
 			var reports atomic.Int64
-			c.ReloadFailed = func([]string, error) { reports.Add(1) }
-			s := open(t, c, prefix, longTimeout)
+			s, err := redisstore.Open(c, prefix, longTimeout, func([]string, error) { reports.Add(1) })
+			must(t, err)
+			defer s.Close()
 			misnamed := c
 			misnamed.TLS.ServerName = "elsewhere"
-			misnamed.ReloadFailed = nil
 			otherName := open(t, misnamed, prefix, longTimeout)
 
 			// A claim on a closed connection may fail, but not because of the certificate.
