@@ -101,7 +101,7 @@ func (s *Store) probeMasters(ctx context.Context, masters int, probe func(contex
 	// Generate random IDs to find one for each master. The number of tries is limited because a
 	// {hash tag} in the key prefix maps every ID to the same master.
 	for range 100 * masters {
-		id := driver.ID(".probe." + driver.NewToken())
+		id := driver.ID(driver.ProbePrefix + driver.NewToken())
 		master, err := cluster.MasterForKey(ctx, s.key(id))
 		if err != nil {
 			return err
