@@ -51,7 +51,7 @@ func TestResendDeliversOnlyRejectedCredentials(t *testing.T) {
 }
 
 func TestReloadThatStrandsKeysIsLogged(t *testing.T) {
-	const message = "reload leaves unknown outcomes held"
+	const message = "reload leaves unknown outcomes unresolved"
 	for name, edited := range map[string]string{
 		"name":    strings.Replace(route(), "payments", "renamed", 1),
 		"host":    route("host: service.example"),
