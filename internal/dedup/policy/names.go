@@ -40,3 +40,19 @@ func CleanHost(h string) string {
 func hasName(names []string, header string) bool {
 	return header != "" && slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, header) })
 }
+
+// distinct removes empty and repeated names, ignoring case.
+func distinct(names []string) (kept []string) {
+	for _, name := range names {
+		if name != "" && !hasName(kept, name) {
+			kept = append(kept, name)
+		}
+	}
+	return kept
+}
+
+// knownMethods lists GET and the state-changing methods of HTTP, WebDAV, and CalDAV.
+var knownMethods = []string{
+	"GET", "POST", "PUT", "PATCH", "DELETE", "COPY", "MOVE",
+	"MKCOL", "MKCALENDAR", "PROPPATCH", "LOCK", "UNLOCK", "ACL",
+}
