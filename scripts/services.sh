@@ -41,6 +41,7 @@ requirements() {
 		requirements bench
 		requirements promtool
 		cat <<-END
+			/usr/lib/python3/dist-packages/asyncpg python3-asyncpg
 			/usr/lib/python3/dist-packages/django python3-django
 			/usr/lib/python3/dist-packages/fastapi python3-fastapi
 			/usr/lib/python3/dist-packages/flask python3-flask

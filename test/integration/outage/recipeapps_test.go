@@ -112,6 +112,13 @@ func fastAPIApp(t *testing.T) *recipeApp {
 	return a
 }
 
+func asyncFastAPIApp(t *testing.T) *recipeApp {
+	requirePython(t, "asyncpg, fastapi, sqlalchemy, uvicorn")
+	a := newRecipeApp(t, "fastapi-async/shop.py", "FastAPI with an asynchronous engine")
+	a.cmd = python("-m", "uvicorn", "--port", a.port(), "shop:app")
+	return a
+}
+
 // railsApp returns an application with one thread, and thus one connection.
 func railsApp(t *testing.T) *recipeApp {
 	requireAll(t)
