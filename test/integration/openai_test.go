@@ -19,9 +19,10 @@ import (
 func TestOpenAISDKGetsImageAfterTimeout(t *testing.T) {
 	image := base64.StdEncoding.EncodeToString(harness.RandomBody(1, 2_000_000))
 	body := `{"created":1,"data":[{"b64_json":"` + image + `"}]}`
-	// The lease is never due for renewal, so only the mark of a disconnect counts as one.
-	routes := "  - {name: payments, path: /v1/images/generations, lease: 1h}\n" +
-		guideSnippetIn(t, "docs/guides/clients.md", "(?s)```yaml fragment\n(defaults:\n  header_name: \\[\\].*?)```")
+	recipe := guideSnippetIn(t, "docs/guides/clients.md", "(?s)### Clients without a stable key.*?\nroutes:\n(.*?)```")
+	// The lease is never due for renewal, so only the mark of a disconnect counts as one. Only
+	// the default in_flight writes that mark.
+	routes := strings.Replace(without(recipe, "in_flight"), "/payments", "/v1/images/generations", 1) + "    lease: 1h\n"
 
 	harness.ForEachStore(t, func(t *testing.T, s harness.Store) {
 		for _, framing := range []string{"length", "chunked"} {

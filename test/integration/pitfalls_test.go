@@ -103,7 +103,8 @@ func stripeDelivery() harness.Request {
 
 func TestCopiedWebhookRouteWarns(t *testing.T) {
 	t.Parallel()
-	rules := "routes:\n  - &default\n    " + find(t, "README.md", "(?s)\nroutes:\n  - (.*?)```")
+	rules := "routes:\n  - &default\n    " + find(t, "README.md", "(?s)\nroutes:\n  - (.*?)```") +
+		"    " + find(t, "README.md", "`(identity_header: .*?)`") + "\n    " + find(t, "README.md", "`(identity: .*?)`") + "\n"
 	for _, c := range []struct {
 		name, settings     string
 		status, executions int

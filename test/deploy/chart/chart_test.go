@@ -192,7 +192,7 @@ func TestPlainManifests(t *testing.T) {
 }
 
 // TestSidecarPatch checks that the patch's variables fail `validate --strict` in the image, and
-// pass with each of the identities that its comments offer.
+// pass with each of the choices that its comments offer.
 func TestSidecarPatch(t *testing.T) {
 	patch := string(read(t, root+"/deploy/kubernetes/example/sidecar-patch.yaml"))
 	pasted := strings.Replace(patch, "$patch: replace", "", 1)
@@ -207,8 +207,8 @@ func TestSidecarPatch(t *testing.T) {
 		t.Errorf("got %v, want a warning about the identity:\n%s", err, out)
 	}
 	choices := regexp.MustCompile(`(?m)(^#   - .*(IDENTITY|SCOPE).*\n)+`).FindAllString(patch, -1)
-	if len(choices) != 3 {
-		t.Fatalf("got the identities %q, want three", choices)
+	if len(choices) != 4 {
+		t.Fatalf("got the choices %q, want four", choices)
 	}
 	for _, choice := range choices {
 		variables := strings.ReplaceAll(choice, "#   ", strings.Repeat(" ", 12))

@@ -88,21 +88,6 @@ func TestProxyConfigIsValid(t *testing.T) {
 	})
 }
 
-// The guide's file passes validate --strict with each identity in its table.
-func TestIdentitiesOfGuide(t *testing.T) {
-	guide := read(t, "../../../docs/guides/compose.md")
-	config := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindStringSubmatch(guide)[1]
-	rows := regexp.MustCompile("(?m)\\| `((?:identity|replay).*)` \\|$").FindAllStringSubmatch(guide, -1)
-	if len(rows) != 3 {
-		t.Fatalf("got the identities %q, want three", rows)
-	}
-	for _, row := range rows {
-		cmd := testenv.Command(testenv.RequireBinary(t), "validate", "--strict", "/dev/stdin")
-		cmd.Stdin = strings.NewReader(config + "    " + strings.ReplaceAll(row[1], "` and `", "\n    "))
-		run(t, cmd)
-	}
-}
-
 // Shutdown timeouts must let in-flight requests finish, and HAProxy must detect a draining proxy
 // before drain_delay elapses.
 func TestTimeoutsAreConsistent(t *testing.T) {

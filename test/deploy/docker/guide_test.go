@@ -410,7 +410,7 @@ func (p *project) paste(t *testing.T) {
 // addIdentity chooses the identity that package traffic sends.
 func (p *project) addIdentity(t *testing.T) {
 	t.Helper()
-	p.edit(t, p.rules(), `# Your identity goes here.*`, "identity_header: X-Account\n    replay_scope_headers: []")
+	p.edit(t, p.rules(), `replay_scope_headers: \[Authorization\].*`, "identity_header: X-Account\n    replay_scope_headers: []")
 }
 
 // ports returns the ports that a service publishes in compose.yaml.
@@ -531,7 +531,7 @@ func (p *project) follow(t *testing.T, d page, text string) *exec.Cmd {
 // isReplayed runs the check of step 5.
 func (p *project) isReplayed(t *testing.T) bool {
 	t.Helper()
-	out, err := p.follow(t, guide, "test-1").Output()
+	out, err := p.follow(t, guide, "key-of-acme").Output()
 	return err == nil && strings.Contains(strings.ToLower(string(out)), "x-idempotent-replay: true")
 }
 

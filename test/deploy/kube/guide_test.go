@@ -68,7 +68,7 @@ func (n *namespace) checkResult(dir, label string) {
 	n.t.Helper()
 	ours := strings.NewReplacer("https://shop.example.com", n.url("shop"), "Authorization: Bearer key-of-acme", "X-Account: acme",
 		"app.kubernetes.io/name=shop", label)
-	if out := n.shell(dir, ours.Replace(guideBlock(n.t, "test-1"))); !strings.Contains(out, "X-Idempotent-Replay: true") {
+	if out := n.shell(dir, ours.Replace(guideBlock(n.t, "key-of-acme"))); !strings.Contains(out, "X-Idempotent-Replay: true") {
 		n.t.Errorf("got no replay:\n%s", out)
 	}
 	n.shell(dir, ours.Replace(guideBlock(n.t, `grep '"reference"'`)))
@@ -102,7 +102,7 @@ func TestHelmGuide(t *testing.T) {
 		write(n.t, dir+"/Chart.yaml", read(n.t, dir+"/Chart.yaml")+strings.ReplaceAll(guideBlock(n.t, "dependencies:"), "CHECKOUT", "../idemproxy"))
 		write(n.t, values, read(n.t, values)+guideBlock(n.t, "mode: sidecar"))
 		edit(n.t, values, "registry.example.com/", "")
-		edit(n.t, values, "# identity_header: X-Account\n        # ", "identity_header: X-Account\n        ")
+		edit(n.t, values, "replay_scope_headers: [Authorization]", "identity_header: X-Account\n        replay_scope_headers: []")
 		lines := regexp.MustCompile(`(?s)    metadata:\n(.*)    spec:\n(.*)      containers:.*?(          ports:.*)`).FindStringSubmatch(guideBlock(n.t, "idemproxy.sidecar.volumes"))
 		edit(n.t, template, "\n    metadata:\n", "\n    metadata:\n"+lines[1])
 		edit(n.t, template, "\n    spec:\n", "\n    spec:\n"+lines[2])
@@ -275,7 +275,7 @@ func TestKustomizeGuide(t *testing.T) {
 	n.step("add the sidecar", func(n *namespace) {
 		n.shell(deploy+"/..", guideBlock(n.t, "redis.yaml"))
 		patch := dir + "/sidecar-patch.yaml"
-		for _, m := range regexp.MustCompile(`(?m)^#   (- .*(REFERENCE_JSON|X-Account|REPLAY_SCOPE).*\n)`).FindAllStringSubmatch(read(n.t, patch), -1) {
+		for _, m := range regexp.MustCompile(`(?m)^#   (- .*(REFERENCE_JSON|X-Account|REPLAY_SCOPE_HEADERS, value: "").*\n)`).FindAllStringSubmatch(read(n.t, patch), -1) {
 			edit(n.t, patch, "          env:\n", "          env:\n            "+strings.Replace(m[1], "/order_id", "/order_no", 1))
 		}
 		write(n.t, dir+"/kustomization.yaml", "resources: [shop.yaml]\n"+guideBlock(n.t, "replacements:"))

@@ -21,7 +21,7 @@ func TestRecipesAcceptAnotherCardAfterDecline(t *testing.T) {
 		{"guides/legacy.md", "Use an order number as the key", "/api/pay", `{"order_no":"A-1","card":%q}`, 402},
 		{"reference/rules.md", "Guarding one GraphQL mutation", "/graphql", `{"operationName":"placeOrder","variables":{"orderId":"A-1","card":%q}}`, 200},
 		{"guides/forms.md", "Protect a form", "/checkout", `{"card":%q}`, 200},
-		{"guides/clients.md", "Clients without a stable key", "/pay", `{"card":%q}`, 402},
+		{"guides/clients.md", "Clients without a stable key", "/payments", `{"card":%q}`, 402},
 	} {
 		t.Run(test.heading, func(t *testing.T) {
 			t.Parallel()

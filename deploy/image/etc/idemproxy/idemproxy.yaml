@@ -6,7 +6,10 @@ upstream:
 #   to try the proxy     IDEMPROXY_STORE_TYPE=memory, which forgets the keys in a restart
 #   one container        IDEMPROXY_STORE_TYPE=file, with a volume at /var/lib/idemproxy
 #   several containers   IDEMPROXY_STORE_TYPE=redis, with IDEMPROXY_STORE_REDIS_URL and IDEMPROXY_STORE_KEY_PREFIX
-# This file fails `validate --strict` until you choose one way to identify your clients:
+# This file fails `validate --strict` until you make one of these choices (docs/guides/identity.md).
+# If your clients send random keys, as SDKs do, list your login's headers, such as X-Api-Key, but not Cookie:
+#   random keys          IDEMPROXY_DEFAULTS_REPLAY_SCOPE_HEADERS=Authorization
+# If their keys look like order-1, choose an identity:
 #   a gateway's header   IDEMPROXY_DEFAULTS_IDENTITY_HEADER=X-Account
 #   a JWT                IDEMPROXY_DEFAULTS_IDENTITY_JWT_CLAIM=sub, with …_JWT_JWKS_URL, …_JWT_ISSUER and …_JWT_AUDIENCE
 #   an API key           IDEMPROXY_DEFAULTS_IDENTITY_HEADER=Authorization and IDEMPROXY_DEFAULTS_IDENTITY_PERMANENT=true
