@@ -42,7 +42,7 @@ optional() {
 
 javascript() {
 	local modules=$root/.cache/eslint/node_modules
-	! use_node || npm_fetch .cache/eslint eslint@10.17.0 @eslint/js@10.0.1 globals@17.16.0 || return
+	! use_node || npm_fetch .cache/eslint eslint@10.18.0 @eslint/js@10.0.1 globals@17.16.0 || return
 	NODE_PATH=$modules optional "$modules/.bin/eslint" --config tools/eslint.config.cjs --max-warnings 0 internal/control/page
 }
 
