@@ -34,6 +34,10 @@ import urllib.request
 from collections import Counter
 from collections.abc import Callable
 from datetime import datetime, timedelta
+from decimal import ROUND_DOWN, ROUND_UP, Context, Decimal
+from pathlib import Path
+
+Path("checked.csv").unlink(missing_ok=True)  # if this run stops, the answers of an earlier one must not be imported
 
 REQUEST = r"POST /payments"  # the requests whose effect search() finds; with an ID: r"POST /orders/[^/]+/pay"
 ROUTE = None                 # the name of their route, if other operations have the same path
@@ -42,7 +46,7 @@ SELECTED = []                # ["200 error_if"], if failed.csv covers only an ou
 
 # The references of two such requests that succeeded, copied from the proxy's log. A search that
 # finds both doesn't lag, and doesn't stop at the newest page.
-EARLIER = "inv-0"            # from before the first unresolved operation
+EARLIER = "inv-0"            # from an hour before the first unresolved operation
 KNOWN = "inv-99"             # from an hour after the last unresolved operation
 PERIOD = None                # with exported(), their times in the log: ("2027-01-09T10:00:00Z", "2027-01-09T13:30:00Z")
 
@@ -64,42 +68,40 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
 
     results: dict[str, list[str]] = {}
     phrases: list[tuple[str, int]] = []  # the words of a cell from each word on, and its line
-    converted = ""
     for line, row in read(file, [column, status])[0].items():
         reference, state = row[column].strip(), row[status].strip()
-        if not reference:
+        if re.fullmatch(r"|#\S+[!?]|##+|Err:\d+", reference):  # empty, or a spreadsheet's error
             sys.exit(f"{file}, line {line}: the row has no reference in {column!r}. Remove it only if it is none of the unresolved operations.")
         is_paid = state.casefold() in map(str.casefold, paid)
         results.setdefault(reference, []).append(reference if is_paid else f"line {line} of {file} has the status {state!r}")
-        if SCIENTIFIC.fullmatch(reference):
-            converted = f"a spreadsheet may have turned it into {reference!r} on line {line} of {file}"
 
         # After a stray quote, a cell with line breaks can hold the rows that follow.
-        for text in {reference, re.sub(r"(?<=\d)\W(?=\d{3}\b)", "", reference), *(cell for cell in row.values() if "\n" in cell)}:
-            phrase = words(text)
+        for phrase in map(words, {reference, re.sub(r"(?<=\d)\W(?=\d{3}\b)", "", reference), *(cell for cell in row.values() if "\n" in cell)}):
             phrases += [(phrase[space.start():space.start() + 1024], line) for space in re.finditer(" (?=.)", phrase)]
     phrases.sort()
+    values = index_numbers(list(results))
+    dates = {re.sub(r"\d", "0", cell) for cell in results if DATE_OUTPUT.match(cell)}  # their formats; a conversion changes the format
 
     def find(reference: str) -> list[str]:
         if reference in results:
             return results[reference]
-        for phrase in map(words, spellings(reference)):
-            i = bisect.bisect_left(phrases, (phrase, 0))
-            if i < len(phrases) and phrases[i][0].startswith(phrase):
-                return [f"line {phrases[i][1]} of {file} may have it in another spelling"]
-        if DATE.fullmatch(reference):
+        i = bisect.bisect_left(phrases, (words(reference), 0))
+        if i < len(phrases) and phrases[i][0].startswith(words(reference)):
+            return [f"line {phrases[i][1]} of {file} may have it in another spelling"]
+        if DATE_INPUT.fullmatch(reference) and dates and dates != {re.sub(r"\d", "0", reference)}:
             return [f"a spreadsheet may have turned it into a date in {file}"]
-        return [converted] if converted and NUMBER.fullmatch(reference) else []
+        cells = [kept.get(float(Context(digits, rounding, traps=[]).plus(value)))
+                 for value in numbers(reference) for digits, kept in values.items() for rounding in (ROUND_DOWN, ROUND_UP)]
+        return [f"a spreadsheet may have turned it into {cell!r}" for cell in cells if cell][:1]
 
     find.__name__ = file
     return find
 
 
-# The references that a spreadsheet may take for a number or a date, and so replace beyond recognition.
-NUMBER = re.compile(r"\d+(e\d+)?", re.IGNORECASE)
-SCIENTIFIC = re.compile(r"\d([.,]\d+)?e[+-]\d+", re.IGNORECASE)
-DATE_PART = r"(\d\d?|(19|20)\d\d|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)"
-DATE = re.compile(rf"{DATE_PART}([-/.: ]{DATE_PART}){{1,2}}", re.IGNORECASE)
+# The references that a spreadsheet may take for a date or a time, and the cells that it may then write, in any language.
+DATE_PART = r"(\d{1,4}(?!\d)|(jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])[a-z]{0,6})[-/.: t]*"
+DATE_INPUT = re.compile(r"(?=.*([a-z]{3}|\b\d\d?\b))(?![^:]*\d{3}[^\d:][^:]*\d{3})(" + DATE_PART + "){2,7}([ap]m|z)?", re.IGNORECASE)
+DATE_OUTPUT = re.compile(r"\d{5,7}([.,]\d+)?$|(?!\d+([-/]\d+|\.\d\d?)?$).*\b\d\d?\b", re.ASCII)
 
 
 def words(text: str) -> str:
@@ -110,41 +112,55 @@ def words(text: str) -> str:
     return " " + "".join(word.lower().lstrip("0").rjust(1, "0") + " " for word in re.findall("[A-Za-z0-9]+", text))
 
 
-def spellings(reference: str) -> list[str]:
-    """Returns the reference, and what a spreadsheet's 15 digits leave of a long number."""
-    if not re.fullmatch("[0-9]{16,}", reference):
-        return [reference]
-    number = int(reference)
-    unit = 10 ** max(0, len(str(number)) - 15)
-    return [reference, str(number // unit * unit), str((number // unit + 1) * unit)]
+def numbers(text: str) -> list[Decimal]:
+    """Returns the values that text has with a decimal point, and with a decimal comma."""
+    forms = {re.sub(rf"(?<=\d)[{group}'’\s](?=\d{{3}}(?!\d))", "", text).replace(",", ".") for group in ",."}
+    return [Decimal(n[1]) for form in forms if (n := re.fullmatch(r"[^\w.]*((\d+(\.\d+)?|\.\d+)([eE][+-]?\d{1,9})?)\W*", form))]
+
+
+def index_numbers(cells: list[str]) -> dict[int, dict[float, str]]:
+    """Returns the cells that a spreadsheet may have written, by their number of significant digits and their value."""
+    suspects = [cell for cell in cells if not re.search(r"^[1-9][0-9]{15,255}$|[eE]\d", cell)]  # its exponents have a sign
+    long = [cell for cell in cells if re.fullmatch("[1-9][0-9]{15,255}", cell)]
+    # It leaves zeros after the 15th digit, but so does chance. Many intact neighbors clear a cell, and close ones count twice.
+    for i, cell in ((i, cell) for i, cell in enumerate(long) if not cell[15:].strip("0")):
+        intact = [int(other) for other in long[max(0, i - 10):i + 11] if len(other) == len(cell) and other[15:].strip("0")]
+        if len(intact) + sum(abs(other - int(cell)) < 10 for other in intact) <= 10:
+            suspects.append(cell)
+    values: dict[int, dict[float, str]] = {}
+    for cell, value in ((cell, value) for cell in suspects for value in numbers(cell)):
+        digits = min(15, max(len(value.as_tuple().digits), 1 if "e" in cell.lower() else 10))  # Excel shows as few as 10
+        values.setdefault(digits, {})[float(f"{value:.{digits - 1}e}")] = cell
+    return values
 
 
 def read(file: str, required: list[str]) -> tuple[dict[int, dict[str, str]], list[str]]:
-    """Returns the rows of a CSV file by their line numbers, and its columns."""
+    """Returns the rows of a CSV file by their line numbers, and its columns. The header is the first line with the required ones."""
     try:
         with open(file, newline="", encoding="utf-8-sig") as text:
-            lines = text.readlines()
+            lines = text.readlines() or [""]
+        patterns = [re.compile(rf'(^|[,;\t])[\s"]*{re.escape(name)}[\s"]*([,;\t]|$)', re.IGNORECASE) for name in required]
+        start = next((i for i, line in enumerate(lines) if all(pattern.search(line) for pattern in patterns)), 0)
+        reader = csv.reader(lines, delimiter=max(",;\t", key=lines[start].count), skipinitialspace=True, strict=True)
+        records = {reader.line_num: cells for cells in reader if "".join(cells).strip()}
     except UnicodeDecodeError:
         sys.exit(f"{file} is not encoded in UTF-8. Export it again, or save it as CSV UTF-8.")
     except OSError as error:
         sys.exit(f"{file} can't be read: {error.strerror}.")
-
-    header = lines[0] if lines else ""
-    reader = csv.reader(lines, delimiter=max(",;\t", key=header.count), skipinitialspace=True, strict=True)
-    try:
-        columns = [name.strip() for name in next(reader, [])]
-        records = {reader.line_num: cells for cells in reader if "".join(cells).strip()}
     except csv.Error as error:
         sys.exit(f"{file}, line {reader.line_num}: {error}. Look for a stray quote on this line or above it.")
 
-    for name in required:
-        if columns.count(name) != 1:
-            sys.exit(f"{file}: the first line must name the column {name!r} exactly once, but it has {columns}. Remove any lines above the header.")
-    for line, cells in records.items():
-        if len(cells) != len(columns):
+    header = [name.strip() for name in records.pop(next((line for line in records if line > start), 0), [])]
+    columns = [next((want for want in required if want not in header and want.lower() == name.lower()), name) for name in header]
+    if any(columns.count(name) != 1 for name in required):
+        sys.exit(f"{file}: the header must name each of the columns {required} exactly once, but line {start + 1} has {header}.")
+    for line, cells in list(records.items()):
+        names = [cell.strip("\ufeff\" ").lower() for cell in cells]
+        if line <= start and (len(cells) != len(columns) or not all(names[columns.index(name)] for name in required)):
+            del records[line]  # a title, unlike the rows that sorting has moved above the header
+        elif len(cells) != len(columns):
             sys.exit(f"{file}, line {line}: the row has {len(cells)} cells, but the header has {len(columns)}.")
-        names = [cell.strip("\ufeff\" ") for cell in cells]
-        if set(required) <= set(names) and names != columns:
+        elif all(name.lower() in names for name in required) and names != [name.lower() for name in columns]:
             sys.exit(f"{file}, line {line}: another header has different columns. Give every page the same columns.")
     return {line: dict(zip(columns, cells)) for line, cells in records.items()}, columns
 
@@ -169,8 +185,9 @@ def check(row: dict[str, str], uses: Counter[str]) -> tuple[str, str]:
         return "", "its reference is missing or inexact"
     if uses[reference] != 1:
         return "", f"all.csv has {uses[reference]} keys with its reference"
-    if PERIOD and not parse_time(PERIOD[0]) <= parse_time(row["since"]) <= parse_time(PERIOD[1]) - timedelta(hours=1):
-        return "", "it is from before EARLIER, or less than an hour before KNOWN"
+    hour = timedelta(hours=1)  # a server error has the time of its response, which can come long after the charge
+    if PERIOD and not parse_time(PERIOD[0]) + hour <= parse_time(row["since"]) <= parse_time(PERIOD[1]) - hour:
+        return "", "EARLIER must be from an hour before it, and KNOWN from an hour after it"
     try:
         found = [find(reference) for find in SEARCHES]
     except Exception as error:
@@ -191,10 +208,10 @@ def prove_searches() -> None:
         sys.exit("EARLIER and KNOWN must differ: one is from before the unresolved operations, and one from after them.")
     for find in SEARCHES:
         for reference in EARLIER, KNOWN:
-            found = find(reference)
-            if found != [reference]:
+            if (found := find(reference)) != [reference]:
                 sys.exit(f"The search cannot find {reference}. Its result in {find.__name__} is {found}. Check that no pages are missing, "
-                         "that the system stores this reference and doesn't lag, and that any URL, credentials, and paid statuses are right.")
+                         "that the system stores this reference and doesn't lag, and that any URL, credentials, and paid statuses are right. "
+                         "If several providers share your payments, merge their exports into one file, because one alone releases paid orders.")
 
 
 def main() -> None:
@@ -203,14 +220,12 @@ def main() -> None:
     rows, columns = read("failed.csv", ["since", "state", "cause", "route", "method", "path", "reference", "reference_inexact", "outcome"])
     all_rows, _ = read("all.csv", ["key_hash", "reference"])
     uses = Counter(row["reference"] for row in all_rows.values())
+    for row in rows.values():
+        row["outcome"], reason = check(row, uses)
+        print(row["reference"], row["cause"], row["outcome"] or "left blank: " + reason)
 
     with open("checked.csv", "w", newline="", encoding="utf-8") as checked:
-        out = csv.DictWriter(checked, columns)
-        out.writeheader()
-        for row in rows.values():
-            row["outcome"], reason = check(row, uses)
-            print(row["reference"], row["cause"], row["outcome"] or "left blank: " + reason)
-            out.writerow(row)
+        csv.writer(checked).writerows([columns, *(map(row.get, columns) for row in rows.values())])
     if len(all_rows) > len(rows):
         print(len(all_rows) - len(rows), "unresolved or declined keys are not in failed.csv. Export them when they are old enough.")
 

@@ -28,6 +28,7 @@ type provider struct {
 	attempts map[string]int // by key
 	charges  []string       // the references, newest first
 	visible  int            // if positive, a search sees only this many charges
+	lock     sync.RWMutex   // a request that fails waits for it after its charge
 }
 
 func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -52,6 +53,10 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.charges = slices.Insert(p.charges, 0, order.Reference)
 	}
 	if fails {
+		p.mu.Unlock()
+		p.lock.RLock()
+		p.mu.Lock()
+		p.lock.RUnlock()
 		w.WriteHeader(http.StatusInternalServerError)
 	}
 }
@@ -65,17 +70,23 @@ type outage struct {
 	period   [2]time.Time // the times that the script is given for the two successes
 }
 
-func newOutage(t *testing.T, paid, unpaid []string) *outage {
+// startOutage returns an outage that has no orders yet.
+func startOutage(t *testing.T) *outage {
 	t.Helper()
 	testenv.RequireProgram(t, "python3")
 	o := &outage{session: newSession(t), provider: &provider{attempts: map[string]int{}}}
-	o.period = [2]time.Time{time.Now(), time.Now().Add(2 * time.Hour)}
+	o.period = [2]time.Time{time.Now().Add(-time.Hour), time.Now().Add(2 * time.Hour)}
 	api := httptest.NewServer(o.provider)
 	t.Cleanup(api.Close)
 	o.ports["3000"] = api.Listener.Addr().(*net.TCPAddr).Port
 	o.env = append(o.env, "MIN_AGE=1ms")
 	o.run(block{pos: "start the proxy", text: runbookProxySetup})
+	return o
+}
 
+func newOutage(t *testing.T, paid, unpaid []string) *outage {
+	t.Helper()
+	o := startOutage(t)
 	o.orders = [][2]string{{"earlier", "inv-0"}}
 	for i, reference := range slices.Concat(paid, unpaid) {
 		key := fmt.Sprint("paid-", i)
@@ -91,21 +102,34 @@ func newOutage(t *testing.T, paid, unpaid []string) *outage {
 	return o
 }
 
+func (o *outage) send(order [2]string) {
+	body, _ := json.Marshal(map[string]string{"reference": order[1]})
+	req, err := http.NewRequestWithContext(o.t.Context(), http.MethodPost, o.substitute("http://127.0.0.1:8080/payments"), strings.NewReader(string(body)))
+	if err != nil {
+		o.t.Error(err)
+		return
+	}
+	req.Header.Set("X-Account", "acme")
+	req.Header.Set("Idempotency-Key", order[0])
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		o.t.Error(err)
+		return
+	}
+	res.Body.Close()
+}
+
 func (o *outage) sendAll() {
 	for _, order := range o.orders {
-		body, _ := json.Marshal(map[string]string{"reference": order[1]})
-		req, err := http.NewRequestWithContext(o.t.Context(), http.MethodPost, o.substitute("http://127.0.0.1:8080/payments"), strings.NewReader(string(body)))
-		if err != nil {
-			o.t.Fatal(err)
-		}
-		req.Header.Set("X-Account", "acme")
-		req.Header.Set("Idempotency-Key", order[0])
-		res, err := http.DefaultClient.Do(req)
-		if err != nil {
-			o.t.Fatal(err)
-		}
-		res.Body.Close()
+		o.send(order)
 	}
+}
+
+// charged returns the references that have been charged, newest first.
+func (o *outage) charged() []string {
+	o.provider.mu.Lock()
+	defer o.provider.mu.Unlock()
+	return slices.Clone(o.provider.charges)
 }
 
 func (o *outage) write(name, content string) {
@@ -114,27 +138,33 @@ func (o *outage) write(name, content string) {
 	}
 }
 
-// check runs the script with the given list of searches, and reports whether it wrote its answers.
-func (o *outage) check(searches string) bool {
-	script := withCheckScript(o.t, block{pos: "the script", text: "rm -f checked.csv; " + runCheckScript + " || true"})
+// check runs the script with the given list of searches, and reports whether there are answers to
+// import. The edits are pairs of old and new text in the script.
+func (o *outage) check(searches string, edits ...string) bool {
+	script := withCheckScript(o.t, block{pos: "the script", text: runCheckScript + " || true"})
+	script.text = strings.NewReplacer(edits...).Replace(script.text)
 	script.text = strings.Replace(script.text, "SEARCHES = [search]", "SEARCHES = ["+searches+"]", 1)
 	period := fmt.Sprintf("PERIOD = (%q, %q)", o.period[0].Format(time.RFC3339Nano), o.period[1].Format(time.RFC3339Nano))
 	script.text = strings.Replace(script.text, "PERIOD = None", period, 1)
 	o.run(script)
+	return o.hasAnswers()
+}
+
+func (o *outage) hasAnswers() bool {
 	_, err := os.Stat(filepath.Join(o.dir, "checked.csv"))
 	return err == nil
 }
 
-// wantOneChargeEach imports the answers, and retries every order.
+// wantOneChargeEach imports any answers, and retries every order.
 func (o *outage) wantOneChargeEach() {
 	o.t.Helper()
-	o.run(instruction(o.t, runbook, "--from-file checked.csv"))
+	if o.hasAnswers() && strings.Contains(strings.Join(o.answers(), ""), "executed") {
+		o.run(instruction(o.t, runbook, "--from-file checked.csv"))
+	}
 	o.sendAll()
 
-	o.provider.mu.Lock()
-	defer o.provider.mu.Unlock()
 	charges := map[string]int{}
-	for _, reference := range o.provider.charges {
+	for _, reference := range o.charged() {
 		charges[reference]++
 	}
 	for _, order := range o.orders {
@@ -218,9 +248,9 @@ func TestScriptReleasesNothingOutsideExportsPeriod(t *testing.T) {
 	o := newOutage(t, []string{"inv-1"}, nil)
 	incident := o.period
 	o.write("provider.csv", exportStart)
-	for _, shift := range []time.Duration{-24 * time.Hour, -90 * time.Minute, 24 * time.Hour} {
+	for _, shift := range []time.Duration{-24 * time.Hour, -90 * time.Minute, -59 * time.Minute, 24 * time.Hour} {
 		o.period = [2]time.Time{time.Now().Add(shift), time.Now().Add(shift + 2*time.Hour)}
-		if o.check(documentedExport(t)); !strings.Contains(o.output, "inv-1 500 left blank: it is from before") {
+		if o.check(documentedExport(t)); !strings.Contains(o.output, "inv-1 500 left blank: EARLIER must be from an hour before it") {
 			t.Errorf("with a period that begins in %v: got %q, want the row to stay blank", shift, o.output)
 		}
 	}
@@ -282,8 +312,13 @@ func TestScriptReadsSavedExports(t *testing.T) {
 		"repeated header":  {export + "order,amount,status\n", clean},
 		"date":             {replace("2027-01", "46388"), "2027-01 500 left blank: provider.csv found ['a spreadsheet may have"},
 		"Windows-1252":     {replace("é", "\xe9"), "is not encoded in UTF-8"},
-		"title":            {"Payments\n" + export, "Remove any lines above the header"},
-		"two columns":      {replace("amount", "order"), "the column 'order' exactly once"},
+		"title":            {"Payments by order, status, and day\n\n" + replace(",", ";"), clean},
+		"padded title":     {"Payments,,\nAccount:,acme,\n,,\n" + export, clean},
+		"capitals":         {replace("order", "Order", "status", "STATUS"), clean},
+		"similar column":   {replace("amount", "Order"), clean},
+		"sorted rows":      {"2027-01,5,succeeded\ncafé-7,5,succeeded\n" + exportStart, clean},
+		"empty file":       {"", "exactly once"},
+		"two columns":      {replace("amount", "order"), "['order', 'status'] exactly once"},
 		"no reference":     {export + " ,5,succeeded\n", "line 6: the row has no reference"},
 		"shifted cells":    {export + "x,inv-9,5,succeeded\n", "line 6: the row has 4 cells"},
 		"other header":     {export + "amount,order,status\n5,inv-9,succeeded\n", "line 6: another header"},
