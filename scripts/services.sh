@@ -78,7 +78,7 @@ requirements() {
 		;;
 	page)
 		requirements deploy
-		printf '%s\n' '/usr/lib/python3/dist-packages/flask python3-flask' 'chromium chromium'
+		printf '%s\n' '/usr/lib/python3/dist-packages/flask python3-flask' 'chromium chromium' 'soffice libreoffice-calc-nogui'
 		;;
 	docker)
 		requirements bench

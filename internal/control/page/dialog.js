@@ -1,13 +1,15 @@
 // The confirmation dialog.
 
+import { guardButton } from "./clicks.js";
 import { byId, element, requestDetails, setText } from "./format.js";
 import { sharedNote } from "./references.js";
 
 let question; // the argument of ask, with a waiting flag while its submit runs
+let holdConfirmation; // see guardButton
 
 function keyItem(k) {
   const li = element("li");
-  li.append(element("span", sharedNote(k), "shared"), requestDetails(k), element("p", k.key_hash, "hash"));
+  li.append(element("span", k.reference ? sharedNote(k) : "No reference", "shared"), requestDetails(k), element("p", k.key_hash, "hash"));
   return li;
 }
 
@@ -28,8 +30,8 @@ function showWaiting(waiting) {
 // dialog. If submit throws, the dialog stays open and shows the error. If the operator closes the
 // dialog while submit is running, abandon is called.
 //
-// The other fields are what the dialog shows: title, text, button, keys, the warnings declines and
-// hidden, and the preview of a response.
+// The other fields are what the dialog shows: title, text, button, keys, the warnings declines,
+// unlisted and hidden, and the preview of a response.
 export function ask(q) {
   const { keys = [] } = q;
   question = q;
@@ -39,6 +41,7 @@ export function ask(q) {
   byId("confirm-request").hidden = keys.length === 0;
   byId("confirm-shared").hidden = !keys.some(sharedNote);
   showOptional("confirm-declines", q.declines);
+  showOptional("confirm-unlisted", q.unlisted);
   showOptional("confirm-hidden", q.hidden);
   showOptional("confirm-response", q.preview);
   setText(byId("confirm-yes"), q.button);
@@ -51,6 +54,7 @@ export function ask(q) {
     byId("confirm-title").focus();
     dialog.scrollTop = 0;
   }
+  holdConfirmation();
 }
 
 async function confirm() {
@@ -73,7 +77,7 @@ async function confirm() {
 // initDialog registers the dialog's event handlers.
 export function initDialog() {
   byId("confirm-no").addEventListener("click", () => byId("confirm").close());
-  byId("confirm-yes").addEventListener("click", confirm);
+  holdConfirmation = guardButton(byId("confirm-yes"), confirm);
   byId("confirm").addEventListener("close", () => {
     if (question.waiting) question.abandon?.();
   });

@@ -83,11 +83,14 @@ export function stopErrors() {
   for (const listing of both) listing.attempt?.stop.abort();
 }
 
-// isCurrent reports whether the server errors are being scanned, and this instance's counters show
-// none that the snapshot lacks.
+// errorsAreWatched reports whether the server errors have been scanned, and their scans continue.
+export const errorsAreWatched = () => errors.snapshot !== undefined && !errors.error && !isStopped;
+
+// isCurrent reports whether the server errors are watched, and this instance's counters show none
+// that the snapshot lacks.
 function isCurrent() {
   const changed = (name) => errors.snapshot.counters[name] !== proxy.counters()[name];
-  return errors.snapshot !== undefined && !errors.error && !isStopped && !changed("started") && !changed("recorded");
+  return errorsAreWatched() && !changed("started") && !changed("recorded");
 }
 
 // errorsAreResolved reports whether only declines are left, as far as the page can know.

@@ -1,6 +1,7 @@
 // The lists of in-flight requests and of unresolved operations, which can be searched and resolved
 // in bulk.
 
+import { guardButton } from "./clicks.js";
 import { initDialog } from "./dialog.js";
 import { dropReclaimed, errorGroups, errorScan, initErrors, loadErrors, renewErrors, stopErrors } from "./errors.js";
 import { byId, causeOf, clockTime, count, element, formatTime, isDecline, plural, relativeTime, requestDetails, requestLine, setText, formatDuration } from "./format.js";
@@ -324,7 +325,11 @@ export function initKeys(p) {
   initSubmit(p, showKeys);
   initErrors(p, showKeys);
   initDialog();
-  byId("load-errors").addEventListener("click", () => (errorScan().running ? stopErrors() : loadErrors()));
+  const holdScanButton = guardButton(byId("load-errors"), () => {
+    holdScanButton();
+    if (errorScan().running) stopErrors();
+    else loadErrors();
+  });
   byId("filter").addEventListener("change", showKeys);
   byId("search").addEventListener("input", () => {
     setSearch(byId("search").value);

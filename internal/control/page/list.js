@@ -22,27 +22,26 @@ function parseArray(text) {
 }
 
 // parseList returns the elements of a JSON array, or else the lines of text. It never splits a line,
-// because an amount can equal another order's number. Each item has its position, its text as it was
-// written, and its value without quotes.
+// because an amount can equal another order's number. Each item has its number, its position in words,
+// its text as it was written, and its value without quotes.
 export function parseList(text) {
   const array = parseArray(text);
   const items = array
-    ? array.map((written, i) => ({ position: "Element " + (i + 1), written, value: written.trim() }))
-    : text.split("\n").map((line, i) => ({ position: "Line " + (i + 1), written: line.trim(), value: line.replace(wrapping, "") }));
+    ? array.map((written, i) => ({ number: i + 1, position: "Element " + (i + 1), written, value: written.trim() }))
+    : text.split("\n").map((line, i) => ({ number: i + 1, position: "Line " + (i + 1), written: line.trim(), value: line.replace(wrapping, "") }));
   return { isArray: array !== undefined, items: items.filter(({ value }) => !/^[[\]]?$/.test(value)) };
 }
 
 // isRow reports whether an item has the separators of a table's row or of a JSON value.
 export const isRow = ({ value }) => /[,;|\t{}]/.test(value);
 
-const month = "(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)";
 const utf8Tail = "[\u0080-\u00bf\u2013-\u203aŒœŠšŸŽžƒˆ˜€™]"; // a continuation byte, read as Windows-1252
 
 // The traces of a conversion that can't be undone reliably, and how to describe each.
 const damages = [
   [/\\|&(#x?[\da-f]+|[a-z]+);/i, "has an escape sequence"],
   [new RegExp(`\ufffd|[ÂÃÄÅÎÐÑØÙ]${utf8Tail}|[à-ï]${utf8Tail}{2}`), "seems to have been read in the wrong character encoding"],
-  [new RegExp(`^(\\d([.,]\\d+)?e\\+\\d+|\\d\\d?-${month}|${month}-\\d\\d)$`, "i"), "seems to have been turned into a number or a date by a spreadsheet"],
+  [/^(#\S+[!?]|##+|Err:\d+)$/, "is a spreadsheet's error in place of a reference"],
 ];
 
 // damageOf describes why an item may be any reference in another form, or returns undefined.

@@ -1,16 +1,33 @@
 // What the page says about the result of a search.
 
-import { byId, count, plural, setText } from "./format.js";
+import { byId, count, element, plural, setText } from "./format.js";
 import { maxKeys } from "./scan.js";
 
 const maxQuoted = 80; // characters of the search text
 
 const quote = (text) => "“" + (text.length > maxQuoted ? text.slice(0, maxQuoted) + "…" : text) + "”";
 
-// rejectionNote says which item of a list can't be read, and what to do.
-function rejectionNote({ item, identifier, damage }) {
-  const problem = damage ? "and " + damage : "but contains " + quote(identifier) + ", which identifies one";
-  return item.position + ", " + quote(item.written) + ", matches no key, " + problem + ".";
+// doubtNote says why an item of a list can't be read, and what to do.
+function doubtNote({ item, identifier, reference, damage }) {
+  const subject = item.position + ", " + quote(item.written) + ", ";
+  if (identifier) {
+    return subject + "may mean the key " + quote(identifier) + ". If it does, replace it with exactly that text. "
+      + "Delete it only if it means another operation.";
+  }
+  if (reference) {
+    return subject + "may be what a spreadsheet has made of " + quote(reference) + ". Copy the list from the original file. "
+      + "If this is the original, check that key by hand, and resolve it first.";
+  }
+  return subject + damage + ". Replace it with the reference alone, as it is in the original file.";
+}
+
+// showRejection lists the items that keep a list from being read.
+function showRejection({ doubts = [], hasMore } = {}) {
+  const notes = [...doubts.map(doubtNote), ...(hasMore ? ["More items have such problems. They appear when you have fixed these."] : [])];
+  const list = byId("list-error-items");
+  byId("list-error").hidden = notes.length === 0;
+  while (list.children.length > notes.length) list.lastChild.remove();
+  notes.forEach((note, i) => setText(list.children[i] ?? list.appendChild(element("li")), note));
 }
 
 // matchNote says what the search has found, and what the table leaves out.
@@ -46,8 +63,7 @@ function showValues(id, values, label) {
 export function showMatches(result, { shown, all, scanned }) {
   const { rejection, wanted, found, missing, inexact } = result;
   byId("search").ariaInvalid = rejection ? "true" : null;
-  byId("list-error").hidden = !rejection;
-  setText(byId("list-error-item"), rejection ? rejectionNote(rejection) : "");
+  showRejection(rejection);
   setText(byId("match-note"), rejection ? "" : matchNote(result, { shown, all, scanned }));
 
   const hasTotals = !rejection && wanted.length > 1 && found.length > 0;

@@ -3,10 +3,12 @@
 
 import { decodePath } from "./format.js";
 import { damageOf, indexWords, isRow, parseList } from "./list.js";
+import { indexConversions } from "./spreadsheet.js";
 
 // The proxy truncates request IDs at 128 bytes, and references and paths at about twice that.
 const shortestTruncated = 125;
 const longestValue = 8192; // characters; a longer line is only read as a list
+const maxDoubts = 5; // the items that a rejection names
 
 const unprintable = /(?! )[\p{C}\p{Z}]/gu;
 const cutEscapes = /(%[0-9a-f]{0,2})+$/; // the remains of a character that truncation has split
@@ -44,6 +46,7 @@ export function newSearch(input) {
   const { isArray, items } = parseList(input);
   const { contains, isCutFrom } = valueMatchers(text, isArray);
   const itemsWith = indexWords(items);
+  const conversionOf = indexConversions(items);
   const damaged = items.filter(damageOf);
   const spellings = new Set([text, ...items.flatMap(({ written, value }) => [written, value])]);
   const folded = new Set(spellings.values().map(fold));
@@ -62,20 +65,37 @@ export function newSearch(input) {
     return { wanted: [text], found: isResolved ? [] : matches };
   }
 
-  // findRejection returns an item that matches no key but may name one, with either the identifier
-  // that it contains or its damage.
-  function findRejection(keys) {
+  // doubts yields the items that may name a key without matching it. Each comes with the identifier
+  // that it contains, the reference that it may have been converted from, or its damage.
+  function* doubts(keys) {
     const isUnmatched = (item) => !matched.has(fold(valueOf(item)));
     for (const identifier of new Set(keys.flatMap(identifiers))) {
-      const item = itemsWith(identifier, mayBeTruncated(identifier)).find(isUnmatched);
-      if (item) return { item, identifier };
+      yield* itemsWith(identifier, mayBeTruncated(identifier)).filter(isUnmatched).map((item) => ({ item, identifier }));
     }
-    const item = damaged.find(isUnmatched);
-    if (item) return { item, damage: damageOf(item) };
+
+    // Even an item that matches one key may have been converted from the reference of another.
+    for (const { reference } of keys) {
+      const item = reference && !matched.has(fold(reference)) && conversionOf(reference);
+      if (item) yield { item, reference };
+    }
+    yield* damaged.values().filter(isUnmatched).map((item) => ({ item, damage: damageOf(item) }));
 
     // A table may lack the column with the references, or have them in another form.
     const isTable = items.length > 0 && items.every((row) => isRow(row) && isUnmatched(row));
-    return isTable ? { item: items[0], damage: "looks like a row of a table" } : undefined;
+    if (isTable) yield { item: items[0], damage: "looks like a row of a table" };
+  }
+
+  // findRejection returns the doubts about a few items, and whether there are more. It returns
+  // undefined if the list can be read.
+  function findRejection(keys) {
+    const byItem = new Map();
+    for (const doubt of doubts(keys)) {
+      if (!byItem.has(doubt.item)) byItem.set(doubt.item, doubt);
+      if (byItem.size > maxDoubts) break;
+    }
+    if (byItem.size === 0) return undefined;
+    const shown = [...byItem.values()].slice(0, maxDoubts).sort((a, b) => a.item.number - b.item.number);
+    return { doubts: shown, hasMore: byItem.size > maxDoubts };
   }
 
   function searchList(keys) {
@@ -94,7 +114,8 @@ export function newSearch(input) {
 
   return {
     // A scan must keep every key that the text names, but may drop those that the text only resembles.
-    names: (k) => identifiers(k).some((id) => folded.has(fold(id)) || !itemsWith(id, mayBeTruncated(id)).next().done),
+    names: (k) => identifiers(k).some((id) => folded.has(fold(id)) || !itemsWith(id, mayBeTruncated(id)).next().done)
+      || conversionOf(k.reference ?? "") !== undefined,
     resembles: (k) => contains(k) || isCutFrom(k),
 
     // run returns the keys that are found, the set of exact matches among them, and the values that

@@ -67,7 +67,7 @@ func (b *tab) waitValue(box, value string) {
 // that the click can't stop an automatic scan.
 func (b *tab) scanAgain() {
 	b.t.Helper()
-	b.until("((e) => e.textContent !== 'Stop' && (e.click(), true))(document.querySelector('#load-errors'))")
+	b.until("((e) => e.textContent !== 'Stop' && !e.ariaDisabled && (e.click(), true))(document.querySelector('#load-errors'))")
 	b.until("document.querySelector('#load-errors').textContent === 'Scan again'")
 }
 
@@ -79,7 +79,7 @@ func (b *tab) releaseAll(n int) {
 		b.t.Fatalf("got the button %q, want %q", got, want)
 	}
 	b.click("#release")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved", fmt.Sprintf("Released %d key", n))
 }
 
@@ -215,7 +215,7 @@ func TestBadgeShowsOtherInstancesErrors(t *testing.T) {
 	}
 	b.waitText("#health", "serving, 20 unresolved")
 	b.releaseAll(20)
-	b.waitText("#health[data-tone=good]", "serving")
+	b.waitText("#health[data-tone=neutral]", "no executions on this instance")
 }
 
 // Long after an outage, no counter or warning shows it, as on a new instance.

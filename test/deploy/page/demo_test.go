@@ -81,7 +81,7 @@ func TestDemoPayments(t *testing.T) {
 	status.click("#found details summary")
 	status.fill("#record-body", `{"paid": true}`)
 	status.click("#record button")
-	status.click("#confirm-yes")
+	status.confirm()
 	status.waitState("completed")
 	b.click(".held button")
 	b.waitText("#lost-guarded ol", "201: idemproxy replayed the response that you recorded")

@@ -117,7 +117,7 @@ func testRecordedErrors(t *testing.T, store string) {
 	b.checkAccessibility("recorded-errors")
 
 	b.click("#found > button:last-of-type")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#found-result", "Marked 1 key as executed.")
 	b.waitRows(22)
 
@@ -132,7 +132,7 @@ func testRecordedErrors(t *testing.T, store string) {
 	b.search("decline-1", "402")
 	b.click("#keys input")
 	b.click("#release")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved", "Released 21 keys.")
 	b.waitValue("errors", "0")
 	b.waitValue("declines", "1")
@@ -182,6 +182,7 @@ func TestInterruptedErrorScan(t *testing.T) {
 
 	stall.Store(false)
 	shim.LoseReplies("status=5xx", 100)
+	b.waitAccepts("#load-errors")
 	b.click("#load-errors")
 	b.waitText("#errors-note", "The scan failed.")
 	b.waitValue("errors", "–")
@@ -225,7 +226,7 @@ func TestSearchManyErrors(t *testing.T) {
 	b.search("decline-2000", "402")
 	b.click("#keys input")
 	b.click("#release")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#errors-note", "4,000 declines as of")
 	p.wantRetry(t, u, "decline-2000", 201, 2)
 	p.wantRetry(t, u, "decline-2001", 402, 1)
@@ -329,7 +330,7 @@ func TestEveryOrderIsPaidOnce(t *testing.T) {
 		} else {
 			b.click("#release")
 		}
-		b.click("#confirm-yes")
+		b.confirm()
 		b.waitText("#resolved [data-tone=good]", reference)
 	}
 

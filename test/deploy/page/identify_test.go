@@ -124,13 +124,13 @@ func TestMarkExecuted(t *testing.T) {
 	b.waitState("unknown")
 	b.click("#found > button:last-of-type")
 	b.waitText("#confirm-request", "POST /api/payments/a")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#found .description", "The request was executed")
 	b.waitRows(2)
 	b.click("#all")
 	b.click("#executed")
 	b.waitText("#confirm-title", "Mark 2 keys as executed?")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved", "Marked 2 keys as executed.")
 	b.waitRows(0)
 	for _, key := range []string{"drop-0", "drop-1", "drop-2"} {
@@ -175,6 +175,6 @@ func TestResolutionNamesCause(t *testing.T) {
 	b.click("#keys input")
 	b.until(`document.querySelector('#keys tr').key.cause = "", true`) // as if it was listed before the cause was recorded
 	b.click("#release")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved", "1 key had already changed.")
 }

@@ -60,7 +60,7 @@ func TestListChargesEachOrderOnce(t *testing.T) {
 			if b.offersSelectAll() {
 				b.click("#all")
 				b.click("#executed")
-				b.click("#confirm-yes")
+				b.confirm()
 				b.waitText("#resolved", "as executed.")
 			}
 			b.paste("#search", " ")
@@ -141,7 +141,7 @@ func TestListIsRejected(t *testing.T) {
 		"inv-1,19.99,succeeded", `"inv-1";19,99`, "inv-1 | 19.99", "ch_1,Smith, John,paid", "Order #inv-1", "ID: INV-1.",
 		"- inv-1", "-inv-1", "•inv-1", "1. inv-1", "**inv-1**", "_inv-1_", "<td>inv-1</td>", "「注文77は支払済み」",
 		`INV\/2027\/5`, `caf\u00e9-7`, "INV%2F2027%2F5", "A&amp;B", "cafÃ©-7", "caf\ufffd-7", "inv–1", "in\u00adv-1", "１００１",
-		"123", "1,001", "1001.0", `="000123"`, "1.23457E+19", "Jan-27", longReference, "ch_1," + longReference,
+		"123", "1,001", "1001.0", `="000123"`, "1.23457E+19", "#NAME?", longReference, "ch_1," + longReference,
 	} {
 		b.paste("#search", "\ninv-2\n"+line)
 		if !b.isRejected() || b.offersSelectAll() || !strings.Contains(b.text("#unknown"), "Line 3, ") {
@@ -150,11 +150,29 @@ func TestListIsRejected(t *testing.T) {
 	}
 
 	b.paste("#search", "inv-2\nch_1,1001,1999,succeeded")
-	b.waitText("#list-error[data-tone=bad]", "Line 2, “ch_1,1001,1999,succeeded”, matches no key, but contains “1001”")
+	b.waitText("#list-error[data-tone=bad]", "Line 2, “ch_1,1001,1999,succeeded”, may mean the key “1001”. If it does, replace it")
 	b.waitText("#list-error", "docs/operations/unknown-outcomes.md")
 	b.checkAccessibility("rejected-list")
 	b.screenshot("rejected-list")
 	b.resize(320, 568)
+}
+
+func TestRejectionNamesFiveLines(t *testing.T) {
+	t.Parallel()
+	b := openWithReferences(t, "inv-1", "inv-2", "inv-3", "inv-4", "inv-5", "inv-6")
+	const list = "paid inv-5\npaid inv-4\ninv-6\npaid inv-3\npaid inv-2\npaid inv-1"
+	const named = "[...document.querySelector('#list-error').innerText.matchAll(/Line (\\d)/g)].map((m) => m[1]).join()"
+	b.paste("#search", list)
+	if got, want := js[string](b, named), "1,2,4,5,6"; got != want || strings.Contains(b.text("#list-error"), "More items") {
+		t.Fatalf("got %q, want only the lines %s", b.text("#list-error"), want)
+	}
+
+	b.paste("#search", list+"\npaid inv-6")
+	b.waitText("#list-error", "More items have such problems.")
+	if got := js[string](b, named); strings.Count(got, ",") != 4 {
+		t.Errorf("got the lines %s, want five", got)
+	}
+	b.screenshot("rejected-lines")
 }
 
 // A scan keeps only some keys of a large group, and those must include all that the list names.
@@ -170,7 +188,7 @@ func TestListAmongManyKeys(t *testing.T) {
 	b := open(t, p.control, "/#token="+token, "")
 	b.waitText("#errors-note", "4,001 declines as of")
 	b.paste("#search", "decline-1\n• decline-2000")
-	b.waitText("#list-error", "contains “decline-2000”")
+	b.waitText("#list-error", "may mean the key “decline-2000”")
 
 	b.paste("#search", `["`+strings.Join(references[1200:2700], `","`)+`"]`)
 	b.waitText("#match-note", "Found 1,500 of 1,500.")

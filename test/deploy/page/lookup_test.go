@@ -74,7 +74,7 @@ func TestLookUpAndFree(t *testing.T) {
 
 	b.waitState("unknown") // the lookup result is still shown after signing in again
 	b.click("#found button.danger")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#found-result", "Released 1 key")
 	b.waitState("no entry")
 	b.waitRows(0)

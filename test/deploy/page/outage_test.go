@@ -87,7 +87,7 @@ func TestDataLoss(t *testing.T) {
 	b.waitText("#summary-unknown", "some may be forgotten")
 	b.waitText("#verdict", "the store has forgotten keys")
 	b.click("#acknowledge")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#health", "serving")
 	b.until("document.querySelector('#acknowledge').hidden && !document.querySelector('#confirm').open")
 }

@@ -72,7 +72,7 @@ func TestRecordNeedsConfirmation(t *testing.T) {
 	p.wantRetry(t, u, "drop-1", 409, 1)
 
 	b.click("#record button")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#found-result", "Recorded")
 	r, err := http.NewRequest(http.MethodPost, p.url+"/api/payments/a", strings.NewReader(`{"ref": "drop-1"}`))
 	if err != nil {
@@ -116,7 +116,7 @@ func TestCancelHangingRelease(t *testing.T) {
 	b.click("#keys input")
 	b.click("#release")
 	p.signal(t, syscall.SIGSTOP)
-	b.click("#confirm-yes")
+	b.confirm()
 	b.screenshot("waiting")
 	b.click("#confirm-no")
 	b.waitText("#resolved", "The result is uncertain.")
@@ -142,10 +142,10 @@ func TestLostReply(t *testing.T) {
 			b.click("#release")
 			if name == "closed" {
 				shim.LoseReplies("/api/keys/resolve", 100) // Chromium repeats the request on each idle connection
-				b.click("#confirm-yes")
+				b.confirm()
 			} else {
 				shim.LoseNextReply(true, "/api/keys/resolve")
-				b.click("#confirm-yes")
+				b.confirm()
 				b.press("Escape")
 			}
 
@@ -169,7 +169,7 @@ func TestStoreFailsDuringRelease(t *testing.T) {
 	b.click("#keys input")
 	b.click("#release")
 	redis.Kill()
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved", "The result is uncertain. The store is unavailable.")
 	b.waitText("#resolved li", "can't be read yet")
 	b.waitText("#keys-note", "Could not list keys.")
@@ -179,7 +179,7 @@ func TestStoreFailsDuringRelease(t *testing.T) {
 	b.waitText("#keys-note", "1 outcome is unknown.")
 	p.wantRetry(t, u, "drop-1", 409, 1)
 	b.click("#release")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved [data-tone=good]", "Released 1 key.")
 	b.waitText("#resolved [data-tone=warn]", "now released")
 	p.wantRetry(t, u, "drop-1", 201, 2)
@@ -195,7 +195,7 @@ func TestPanelFollowsKey(t *testing.T) {
 	b.click("#details")
 	b.waitText("#found", "Retries are rejected")
 	b.click("#release")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitState("no entry")
 	p.wantRetry(t, u, "drop-1", 201, 2)
 	b.waitState("completed")
@@ -233,7 +233,7 @@ func TestReleaseChangedKeys(t *testing.T) {
 				p.wantRetry(t, u, key, 201, 2)
 			}
 
-			b.click("#confirm-yes")
+			b.confirm()
 			b.waitText("#resolved [data-tone=warn]", tt.want)
 			b.waitText("#resolved li", "now completed with status 201")
 			b.screenshot("changed")
@@ -258,7 +258,7 @@ func TestSuccessNamesKeys(t *testing.T) {
 	b.search("drop-3", "drop-3")
 	b.click("#keys input")
 	b.click("#release")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved", "drop-1")
 	b.waitText("#resolved [data-tone=good]", "drop-2")
 	b.screenshot("success")

@@ -75,6 +75,7 @@ func TestManyUnknownOutcomes(t *testing.T) {
 	b.waitText("#confirm-title", "Release 600 keys?")
 	b.until("document.activeElement.id === 'confirm-no'") // Cancel has the initial focus
 	b.press("Tab")
+	b.waitAccepts("#confirm-yes")
 	b.press("Enter")
 	b.waitText("#resolved", "Released 600 keys. Their next requests will be executed.")
 	b.waitRows(0) // the filter remains active
@@ -138,6 +139,7 @@ func TestRecordResponse(t *testing.T) {
 	b.press("Enter")
 	b.until("document.activeElement.id === 'confirm-no'")
 	b.press("Tab")
+	b.waitAccepts("#confirm-yes")
 	b.press("Enter")
 	b.waitText("#found-result", "Recorded")
 	b.waitState("completed")

@@ -53,7 +53,7 @@ func TestSharedReference(t *testing.T) {
 	b.waitText("#record", "First check in your service")
 	b.fill("#record-body", "{}")
 	b.click("#record button")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitState("completed")
 	b.click("#details") // the stranger's key is still held
 	b.waitState("unknown")
@@ -141,7 +141,7 @@ func TestSelectionSurvivesSearch(t *testing.T) {
 	b.waitText("#confirm-hidden:not([hidden])", "hide 2 selected keys")
 	b.waitText("#confirm-request", "ORDER-0")
 	b.waitText("#confirm-request", "ORDER-1")
-	b.click("#confirm-yes")
+	b.confirm()
 	b.waitText("#resolved", "Released 2 keys.")
 	b.until("document.querySelector('#release').disabled")
 	for key, want := range map[string]int{"drop-0": 2, "drop-1": 2, "drop-3": 1} {

@@ -112,6 +112,7 @@ func TestKeyboardAndNames(t *testing.T) {
 	b.press("Enter")
 	b.until("document.activeElement.id === 'confirm-no'") // Cancel has the initial focus
 	b.press("Tab")
+	b.waitAccepts("#confirm-yes")
 	b.press("Enter")
 	b.waitText("#found-result", "Released 1 key")
 

@@ -158,6 +158,19 @@ func (b *tab) click(selector string) {
 	b.do(chromedp.Click(chromedp.CSS(selector)))
 }
 
+// waitAccepts waits until a button accepts clicks.
+func (b *tab) waitAccepts(selector string) {
+	b.t.Helper()
+	b.until("((e) => e.checkVisibility() && !e.ariaDisabled)(document.querySelector(" + quote(selector) + "))")
+}
+
+// confirm confirms the dialog.
+func (b *tab) confirm() {
+	b.t.Helper()
+	b.waitAccepts("#confirm-yes")
+	b.click("#confirm-yes")
+}
+
 // fill replaces the contents of an input field.
 func (b *tab) fill(selector, text string) {
 	b.t.Helper()

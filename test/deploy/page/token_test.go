@@ -37,7 +37,7 @@ func TestTokenReplacedWhileDialogIsOpen(t *testing.T) {
 
 	p.setToken(t, "another-"+token)
 	testenv.Eventually(t, "the token is revoked", func() bool { return p.callAPI(t, "GET", "/api/status") == 401 })
-	b.click("#confirm-yes")
+	b.confirm()
 	b.until("!document.querySelector('#signin').hidden && window.running === 0")
 	if got := b.text("#token-error"); !strings.HasPrefix(got, "The token was rejected") {
 		t.Errorf("got the message %q, want the token to be rejected", got)
