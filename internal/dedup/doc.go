@@ -17,7 +17,7 @@
 //   - A rollback removes the claim of a request that was never forwarded; see rollback.go.
 //   - A part is a piece of a large or streamed response, stored as a separate entry; see
 //     recording.go.
-//   - A follower is a retry that receives a response while it is being recorded; see follow.go.
+//   - A follower is a retry that receives a stream while it is being recorded; see follow.go.
 //   - A hop is a request that follows a recorded 307 or 308 redirect. Its ancestors are the
 //     redirects that led to it; see redirect.go.
 //

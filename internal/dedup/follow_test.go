@@ -71,7 +71,8 @@ func TestFollowersSharePolls(t *testing.T) {
 		ledger, op, other := dedup.NewLedger(s, "a"), newOperation(t, r, "key", "a"), newOperation(t, r, "key", "b")
 		c := ledger.Claim(t.Context(), r, op).Claim
 		var parts dedup.Parts
-		if err := c.StorePart(t.Context(), 0, c.FirstPart(&dedup.Record{Status: 200})); err != nil {
+		head := &dedup.Record{Status: 200, Header: dedup.Fields{"Content-Type": {"text/event-stream"}}}
+		if err := c.StorePart(t.Context(), 0, c.FirstPart(head)); err != nil {
 			t.Fatal(err)
 		}
 		recordParts(t, c, &parts, "one, ", "two, ")

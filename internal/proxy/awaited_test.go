@@ -89,10 +89,10 @@ func (s *imageService) sendTwice(key string, first http.ResponseWriter) (replaye
 	synctest.Sleep(8 * time.Second)
 	w := httptest.NewRecorder()
 	aborted := s.send(ctx, w, key)
-	if !aborted && w.Code == 200 && !bytes.Equal(w.Body.Bytes(), s.image) {
-		s.Errorf("the duplicate got %d bytes that look complete, want %d", w.Body.Len(), len(s.image))
+	if aborted || w.Code == 200 && !bytes.Equal(w.Body.Bytes(), s.image) {
+		s.Errorf("the duplicate got %d of %d bytes (aborted: %t), want all or a rejection", w.Body.Len(), len(s.image), aborted)
 	}
-	return !aborted && w.Code == 200
+	return w.Code == 200
 }
 
 func (s *imageService) wantWhole(w *httptest.ResponseRecorder) {

@@ -17,7 +17,7 @@ import (
 )
 
 // These tests inject failures in the middle of large responses. A follower is a retry that receives
-// a response while it is still being recorded.
+// a stream while it is still being recorded.
 
 const (
 	stream   = "text/event-stream"
@@ -109,12 +109,16 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 				breaks = ""
 			}
 			var reqs [4]harness.Request
-			var all []*http.Response
+			var all [][]*http.Response // by execution
 			for _, client := range harness.HTTPClients(t) {
 				for _, target := range []string{"/hold", "/release"} {
-					n := len(all) / 2
-					reqs[n] = harness.Request{Target: target, Key: harness.NewKey(), Body: breaks + []string{stream, download, download, stream}[n]}
-					all = append(all, beginResponse(t, a, client, reqs[n]), beginResponse(t, b, client, reqs[n]))
+					n := len(all)
+					contentType := []string{stream, download, download, stream}[n]
+					reqs[n] = harness.Request{Target: target, Key: harness.NewKey(), Body: breaks + contentType}
+					all = append(all, []*http.Response{beginResponse(t, a, client, reqs[n])})
+					if contentType == stream {
+						all[n] = append(all[n], beginResponse(t, b, client, reqs[n]))
+					}
 				}
 			}
 			if killed {
@@ -125,8 +129,10 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 			} else {
 				g.Open()
 			}
-			for i, res := range all {
-				wantTruncated(t, res, harness.RandomBody(i/2+1, size))
+			for i, responses := range all {
+				for _, res := range responses {
+					wantTruncated(t, res, harness.RandomBody(i+1, size))
+				}
 			}
 			for i, req := range reqs {
 				if retry := b.SendUntilFinal(t, req); i%2 == 0 {

@@ -13,9 +13,9 @@ import (
 	"idemproxy/test/e2e/harness"
 )
 
-// TestFollowersJoinLargeResponse sends retries to another instance in the middle of a large
-// response. Each retry must receive the whole response.
-func TestFollowersJoinLargeResponse(t *testing.T) {
+// TestRetriesDuringLargeResponse sends retries to another instance in the middle of a large
+// response. They follow a stream, and wait for the end of a download. Each must receive all of it.
+func TestRetriesDuringLargeResponse(t *testing.T) {
 	harness.ForEachSharedStore(t, func(t *testing.T, s harness.Store) {
 		for _, contentType := range []string{stream, download} {
 			gates := []*harness.Gate{harness.NewGate(t), harness.NewGate(t)}
@@ -24,16 +24,29 @@ func TestFollowersJoinLargeResponse(t *testing.T) {
 			a, b := harness.Start(t, cfg), harness.Start(t, cfg)
 			for protocol, client := range harness.HTTPClients(t) {
 				req := harness.Request{Target: "/pay", Key: harness.NewKey(), Body: contentType}
-				all := []*http.Response{beginResponse(t, a, client, req), beginResponse(t, b, client, req), beginResponse(t, b, client, req)}
+				all := []*http.Response{beginResponse(t, a, client, req)}
+				var waiting []harness.Pending
+				for range 2 {
+					if contentType == stream {
+						all = append(all, beginResponse(t, b, client, req))
+					} else {
+						waiting = append(waiting, b.SendAsync(req))
+					}
+				}
 				n := len(up.Requests())
 				other := req
 				other.Body = "x"
 				reused := b.SendAsync(other)
-				b.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, 1)
+				b.AwaitMetricAtLeast(t, `waiting{reason="duplicate",route="payments"}`, float64(1+len(waiting)))
 				gates[n-1].Open()
 				for _, res := range all {
 					if got, err := io.ReadAll(res.Body); err != nil || sha256.Sum256(got) != sha256.Sum256(harness.RandomBody(n, size)) {
 						t.Errorf("%s over %s: got %d bytes and error %v, want the complete body", contentType, protocol, len(got), err)
+					}
+				}
+				for _, retry := range waiting {
+					if got := retry.Wait(t); got.Status != 200 || !bytes.Equal(got.Body, harness.RandomBody(n, size)) {
+						t.Errorf("a waiting retry got status %d and %d bytes, want the complete body", got.Status, len(got.Body))
 					}
 				}
 				// rejected only after the response has completed
