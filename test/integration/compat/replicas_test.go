@@ -7,8 +7,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// The previous release shares no list of Redis replicas, and takes this version's for no key. No
-// instance waits in vain for a replica, whichever version has run before it.
+// Both versions share a list of Redis replicas, and neither takes it for a key. No instance waits
+// in vain for a replica, whichever version has run before it.
 func TestMixedFleetWithRedisReplica(t *testing.T) {
 	t.Parallel()
 	master := testenv.StartRedis(t)
@@ -22,9 +22,7 @@ func TestMixedFleetWithRedisReplica(t *testing.T) {
 		fleet = append(fleet, added)
 		req := payment()
 		first := added.Send(t, req).WantFresh(t, 201)
-		if binary == newBinary() {
-			awaitKey(t, master, "*.replicas")
-		}
+		awaitKey(t, master, "*.replicas")
 
 		for _, p := range fleet {
 			p.Send(t, req).WantReplayOf(t, first)

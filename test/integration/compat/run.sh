@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-commit=4d5c562ed5ea02d9cd2d01307309df7c61f2bb52
+commit=34224c43e872b84b553272cea24bf45c97fe32fe
 version=1.2.0+${commit:0:8}
 export TEST_PROGRAM=$PWD/bin/idemproxy TEST_OLD_PROGRAM=$PWD/.cache/compat/idemproxy-$commit
 

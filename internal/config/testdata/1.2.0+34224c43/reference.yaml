@@ -57,7 +57,7 @@ limits:                      # requests that exceed either limit get 503 overloa
 
 store:
   type: file                 # required, with no default. redis and postgres: shared by all instances;
-                             # file: single instance, on local disk; memory: single instance, lost on restart
+                             # file: single instance, on local disk; memory: single instance, forgets its keys on restart
   # key_prefix: "SERVICE:ENVIRONMENT:" # required with Redis, or PostgreSQL's default table. If the service
                              # has already run on that store without a prefix, write "idem:" to keep its keys
   timeout: 2s                # per store operation
@@ -146,7 +146,7 @@ routes:
     max_key_length: 255      # bytes; does not apply to derived keys
     forward_key: true        # forward the key header to the upstream
     ttl: 24h                 # how long a response is kept after it completes
-    unknown_ttl: 0s          # how long an unknown outcome is held; 0s = the longer of 30 days and ttl
+    unknown_ttl: 0s          # how long an unknown outcome blocks retries; 0s = the longer of 30 days and ttl
     lease: 30s               # renewed while the request runs; expiry leaves an unknown outcome
     version: ""              # changing it invalidates all existing records of this route
 
@@ -197,7 +197,7 @@ routes:
                              # or [{header: grpc-status, equals: 8}]; read docs/reference/rules.md first
     # error_if: []           # values that make a 2xx count as a 500, such as [{json: /error}], [{xml: //fault}],
                              # [{body_matches: ^ERROR}], or [{body_not_matches: ^OK}]
-                             # omitted = list the server errors of gRPC, JSON-RPC, and GraphQL as failed; [] = none
+                             # omitted = list the server errors of gRPC, JSON-RPC, and GraphQL as unresolved; [] = none
     unknown_statuses: [502, 503, 504]     # gateway errors that may hide an executed request; see on_unknown_outcome
                              # [] = record them like any other response
     drop_response_headers: []             # delivered, but not recorded, such as [Set-Cookie]
@@ -243,7 +243,7 @@ routes:
     #   items: /data         # JSON pointer to an object or array; default: the whole body
     #   match: /payment_ref  # JSON pointer to the item's field that must equal the reference
     #   status: 201          # of the recovered response; default: 200
-    #   done_if:             # any other item keeps the key held; default: every item counts
+    #   done_if:             # any other item leaves the key unresolved; default: every item counts
     #     json: /state
     #     equals: paid
     #   wrap: /payment       # respond with {"payment": ITEM}; default: the bare item
