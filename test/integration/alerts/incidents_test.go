@@ -18,10 +18,6 @@ type incident struct {
 	failsOnce      bool     // only the incident's first request fails
 	stopsInstances bool
 	recurs         bool // requests fail only in the first minute of every five
-	// On a quiet site, a restart leaves two minutes without a failed request. An alert that has
-	// only a window of that length then ends, and fires again because the incident goes on. A
-	// longer window would make more incidents page after their end.
-	repeatsIfQuiet bool
 
 	want wants // any other alert must stay silent
 }
@@ -34,6 +30,9 @@ type timing struct {
 	from   time.Duration // the shortest of the durations that fires the alert
 	begins time.Duration // at the latest, after the incident has begun
 	ends   time.Duration // at the latest, after the incident has ended
+	// missCosts is how much later a pending alert begins if scrapes are a minute apart and one is
+	// missed. A longer window would avoid that, but make brief incidents page.
+	missCosts time.Duration
 }
 
 const (
@@ -72,15 +71,14 @@ var incidents = []incident{
 		healthy: []string{claims},
 		failing: []string{claims, failedClaims, storeWaits, rejects("store_unavailable")},
 		gauges:  []string{"store_unavailable"},
-		want:    wants{"IdemproxyStoreDown": {from: 2 * minute, begins: 2 * minute, ends: 2 * minute}},
+		want:    wants{"IdemproxyStoreDown": {from: 2 * minute, begins: 2 * minute, ends: 4 * minute}},
 	},
 	{
-		name:           "claims fail although the store passes its probe",
-		repeatsIfQuiet: true,
-		healthy:        []string{claims},
-		failing:        []string{claims, failedClaims, storeWaits, rejects("store_unavailable")},
+		name:    "claims fail although the store passes its probe",
+		healthy: []string{claims},
+		failing: []string{claims, failedClaims, storeWaits, rejects("store_unavailable")},
 		want: wants{
-			"IdemproxyStoreDown":     {from: 20 * minute, begins: 4 * minute, ends: 2 * minute},
+			"IdemproxyStoreDown":     {from: 20 * minute, begins: 4 * minute, ends: 4 * minute, missCosts: 3 * minute},
 			"IdemproxyStoreDegraded": {from: 20 * minute, begins: 11 * minute, ends: 5 * minute},
 		},
 	},
@@ -91,7 +89,7 @@ var incidents = []incident{
 		gauges:  []string{unresolved},
 		want: wants{
 			"IdemproxyManyUnknownOutcomes": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute},
-			"IdemproxyUnknownOutcome":      {begins: interval, ends: 5 * minute},
+			"IdemproxyUnknownOutcome":      {begins: shortestInterval, ends: 5 * minute},
 		},
 	},
 	{
@@ -100,118 +98,146 @@ var incidents = []incident{
 		failing:   []string{failed, resets},
 		gauges:    []string{unresolved},
 		failsOnce: true,
-		want:      wants{"IdemproxyUnknownOutcome": {begins: interval, ends: 5 * minute}},
+		want:      wants{"IdemproxyUnknownOutcome": {begins: shortestInterval, ends: 5 * minute}},
 	},
 	{
 		name:    "retries get outcome_unknown, or leases are lost",
 		failing: []string{`conflicts_total{route="pay",reason="outcome_unknown"}`, `lost_leases_total{route="pay"}`},
-		want:    wants{"IdemproxyUnknownOutcome": {begins: interval, ends: 5 * minute}},
+		want:    wants{"IdemproxyUnknownOutcome": {begins: shortestInterval, ends: 5 * minute}},
 	},
 	{
 		name:      "requests time out on a release route",
 		healthy:   []string{executed},
 		failing:   []string{failed, `unknown_outcomes_total{route="pay",cause="timeout"}`},
 		constants: []string{forwards},
-		want:      wants{"IdemproxyResponseTimeouts": {begins: interval, ends: 15 * minute}},
+		want:      wants{"IdemproxyResponseTimeouts": {begins: shortestInterval, ends: 15 * minute}},
 	},
 	{
-		name:           "the proxy is overloaded",
-		repeatsIfQuiet: true,
-		failing:        []string{rejects("overloaded")},
-		want:           wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute}},
+		name:    "the proxy is overloaded",
+		failing: []string{rejects("overloaded")},
+		want:    wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 7 * minute}},
 	},
 	{
-		name:           "clients give up in the backlog",
-		repeatsIfQuiet: true,
-		healthy:        []string{executed},
-		failing:        []string{rejected, `waits_total{route="pay",reason="backlog",result="gave_up"}`},
-		want:           wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute}},
+		name:    "clients give up in the backlog",
+		healthy: []string{executed},
+		failing: []string{rejected, `waits_total{route="pay",reason="backlog",result="gave_up"}`},
+		want:    wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 7 * minute}},
+	},
+	{
+		name:      "the buffer memory is full",
+		gauges:    []string{"buffered_bytes"},
+		constants: []string{"max_buffered_bytes"},
+		want:      wants{"IdemproxyOverloaded": {from: 20 * minute, begins: 6 * minute, ends: 7 * minute}},
 	},
 	{
 		name:    "tokens can't be verified",
 		failing: []string{rejects("identity_unavailable")},
-		want:    wants{"IdemproxyAuthUnavailable": {from: 20 * minute, begins: 6 * minute, ends: 3 * minute}},
+		want:    wants{"IdemproxyAuthUnavailable": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute}},
 	},
 	{
 		name:    "replays can't be authorized",
 		failing: []string{`replay_auths_total{route="pay",result="unavailable"}`},
-		want:    wants{"IdemproxyAuthUnavailable": {from: 20 * minute, begins: 6 * minute, ends: 3 * minute}},
+		want:    wants{"IdemproxyAuthUnavailable": {from: 20 * minute, begins: 6 * minute, ends: 5 * minute}},
 	},
 
 	// Even the briefest of the remaining incidents leaves something to check or to repair.
 	{
 		name:   "a data loss is unacknowledged",
 		gauges: []string{"store_data_loss_unacknowledged"},
-		want:   wants{"IdemproxyStoreDataLoss": {begins: interval, ends: 3 * minute}},
+		want:   wants{"IdemproxyStoreDataLoss": {begins: shortestInterval, ends: 3 * minute}},
 	},
 	{
 		name:   "key settings have changed",
 		gauges: []string{"key_settings_mismatches"},
-		want:   wants{"IdemproxyKeySettingsChanged": {begins: interval, ends: 3 * minute}},
+		want:   wants{"IdemproxyKeySettingsChanged": {begins: shortestInterval, ends: 3 * minute}},
 	},
 	{
 		name:    "Redis evicts keys",
 		failing: []string{"store_evicted_keys_total"},
-		want:    wants{"IdemproxyStoreEvictions": {begins: interval, ends: 15 * minute}},
+		want:    wants{"IdemproxyStoreEvictions": {begins: shortestInterval, ends: 15 * minute}},
 	},
 	{
 		name:    "records are unreadable",
 		failing: []string{rejects("record_unreadable")},
-		want:    wants{"IdemproxyRecordsUnreadable": {begins: interval, ends: 10 * minute}},
+		want:    wants{"IdemproxyRecordsUnreadable": {begins: shortestInterval, ends: 10 * minute}},
 	},
 }
 
 // TestIncidents checks that alerts begin and end with their incidents.
 func TestIncidents(t *testing.T) {
-	all := scenarios(incidents)
-	for i, got := range evaluate(t, all) {
-		s := all[i]
-		t.Run(s.String(), func(t *testing.T) {
-			for alert, want := range s.want {
-				if durations[s.length] < want.from {
-					continue
-				}
-				f, fired := got[alert]
-				if !fired {
-					t.Errorf("%s never fired", alert)
-					continue
-				}
-				s.checkFiring(t, alert, f, want)
-				delete(got, alert)
-			}
-			for alert, f := range got {
-				t.Errorf("%s fired from %v to %v after the incident began, want silence", alert, f.first-start, f.last-start)
-			}
-		})
-	}
+	forEachInterval(t, func(t *testing.T, interval time.Duration) {
+		all := scenarios(incidents, interval)
+		for i, got := range evaluate(t, all) {
+			t.Run(all[i].String(), func(t *testing.T) { all[i].check(t, got) })
+		}
+	})
 }
 
 // No single outage of a crash loop lasts long enough to page.
 func TestRecurringIncidentsPage(t *testing.T) {
 	alerts := []string{"IdemproxyUpstreamDown", "IdemproxyOverloaded", "IdemproxyManyUnknownOutcomes"}
-	var all []scenario
-	for _, failing := range [][]string{{rejects("upstream_unreachable")}, {rejects("overloaded")}, {failed, resets}} {
-		in := incident{healthy: []string{executed}, failing: failing, recurs: true}
-		all = append(all, scenario{incident: in, length: len(durations) - 1, gap: busy, instances: 3})
-	}
-	for i, got := range evaluate(t, all) {
-		if f, fired := got[alerts[i]]; !fired || f.first > start+16*minute || f.wasInterrupted() {
-			t.Errorf("%s: got %+v, want it to fire once, within 16 minutes of %v", alerts[i], f, start)
+	forEachInterval(t, func(t *testing.T, interval time.Duration) {
+		var all []scenario
+		for _, failing := range [][]string{{rejects("upstream_unreachable")}, {rejects("overloaded")}, {failed, resets}} {
+			all = append(all, scenario{
+				healthy: []string{executed}, failing: failing, recurs: true,
+				length: len(durations) - 1, gap: busy, instances: 3, interval: interval, disruption: disruptions[0],
+			})
 		}
+		for i, got := range evaluate(t, all) {
+			if f, fired := got[alerts[i]]; !fired || f.first > start+16*minute || f.wasInterrupted(interval) {
+				t.Errorf("%s: got %+v, want it to fire once, within 16 minutes of %v", alerts[i], f, start)
+			}
+		}
+	})
+}
+
+func forEachInterval(t *testing.T, test func(*testing.T, time.Duration)) {
+	for _, interval := range intervals {
+		t.Run(interval.String(), func(t *testing.T) {
+			t.Parallel()
+			test(t, interval)
+		})
 	}
 }
+
+func (s scenario) check(t *testing.T, got map[string]firing) {
+	t.Helper()
+	for alert, want := range s.want {
+		if durations[s.length] < want.from {
+			continue
+		}
+		f, fired := got[alert]
+		endsTooSoon := want.from > 0 && durations[s.length] < want.begins+s.slack()
+		switch {
+		case fired:
+			s.checkFiring(t, alert, f, want)
+		case !endsTooSoon:
+			t.Errorf("%s never fired", alert)
+		}
+		delete(got, alert)
+	}
+	for alert, f := range got {
+		t.Errorf("%s fired from %v to %v after the incident began, want silence", alert, f.first-start, f.last-start)
+	}
+}
+
+// slack is the time that a longer interval adds to a timing, for one scrape and one evaluation.
+func (s scenario) slack() time.Duration { return 2 * (s.interval - shortestInterval) }
 
 func (s scenario) checkFiring(t *testing.T, alert string, f firing, want timing) {
 	t.Helper()
 	t.Logf("%s began %v after the start, and last fired %v after the end", alert, f.first-start, f.last-s.end())
-	if latest := min(want.begins, durations[s.length]); f.first < start || f.first > start+latest {
+	if s.interval == minute && s.disruption.after < want.begins {
+		want.begins += want.missCosts
+	}
+	if latest := min(want.begins, durations[s.length]) + s.slack(); f.first < start || f.first > start+latest {
 		t.Errorf("%s began %v after the start, want 0s to %v", alert, f.first-start, latest)
 	}
-	if f.last <= s.end()-interval || f.last > s.end()+want.ends {
-		t.Errorf("%s last fired %v after the end, want %v to %v", alert, f.last-s.end(), -interval, want.ends)
+	if latest := want.ends + s.slack(); f.last <= s.end()-s.interval || f.last > s.end()+latest {
+		t.Errorf("%s last fired %v after the end, want %v to %v", alert, f.last-s.end(), -s.interval, latest)
 	}
-	mayRepeat := s.repeatsIfQuiet && s.gap == quiet && s.restart
-	if f.wasInterrupted() && !mayRepeat {
+	if f.wasInterrupted(s.interval) {
 		t.Errorf("%s ended and fired again, want it to fire once", alert)
 	}
 }

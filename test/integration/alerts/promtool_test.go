@@ -18,24 +18,28 @@ import (
 // A firing summarizes the evaluations at which an alert was firing.
 type firing struct {
 	first, last time.Duration
-	total       time.Duration // one interval for each evaluation
+	count       int
 }
 
-func (f firing) wasInterrupted() bool { return f.total != f.last-f.first+interval }
+func (f firing) wasInterrupted(interval time.Duration) bool {
+	return time.Duration(f.count-1)*interval != f.last-f.first
+}
 
 // evaluate runs the shipped rules over the scenarios, and returns each scenario's alerts by name.
 // The scenarios are separate jobs of one Prometheus, which is much faster than a test for each.
+// They must have the same interval.
 func evaluate(t *testing.T, all []scenario) []map[string]firing {
 	t.Helper()
+	interval := all[0].interval
 	var input []series
 	var queries []string
 	alerts := make([]map[string]firing, len(all))
 	for job, s := range all {
 		input = append(input, s.input(strconv.Itoa(job))...)
-		queries = append(queries, firingQuery(job)) // one for all jobs would exceed promtool's limit on samples
+		queries = append(queries, firingQuery(job, interval)) // one for all jobs would exceed promtool's limit on samples
 		alerts[job] = make(map[string]firing)
 	}
-	out := query(t, input, queries)
+	out := query(t, interval, input, queries)
 
 	samples := regexp.MustCompile(`\{alertname="(\w+)", job="(\d+)", of="(\w+)"\} ([\d.E+]+)`).FindAllStringSubmatch(out, -1)
 	if len(samples) == 0 {
@@ -51,7 +55,7 @@ func evaluate(t *testing.T, all []scenario) []map[string]firing {
 		case "max":
 			f.last = time.Duration(value) * time.Second
 		case "count":
-			f.total = time.Duration(value) * interval
+			f.count = int(value)
 		}
 		alerts[job][sample[1]] = f
 	}
@@ -59,7 +63,7 @@ func evaluate(t *testing.T, all []scenario) []map[string]firing {
 }
 
 // firingQuery selects the minimum, maximum, and count of the times at which each alert was firing.
-func firingQuery(job int) string {
+func firingQuery(job int, interval time.Duration) string {
 	times := fmt.Sprintf(`(time() * group by (alertname, job) (ALERTS{alertstate="firing",job="%d"}))[%v:%v]`, job, horizon, interval)
 	var parts []string
 	for _, f := range []string{"min", "max", "count"} {
@@ -70,7 +74,7 @@ func firingQuery(job int) string {
 
 // query returns promtool's output for the queries at the horizon. promtool prints a result only if
 // it is unexpected, so the test file that query writes expects no samples.
-func query(t *testing.T, input []series, queries []string) string {
+func query(t *testing.T, interval time.Duration, input []series, queries []string) string {
 	t.Helper()
 	var tests []harness.Object
 	for _, q := range queries {
