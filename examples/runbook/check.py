@@ -114,7 +114,7 @@ def words(text: str) -> str:
 
 def numbers(text: str) -> list[Decimal]:
     """Returns the values that text has with a decimal point, and with a decimal comma."""
-    forms = {re.sub(rf"(?<=\d)[{group}'’\s](?=\d{{3}}(?!\d))", "", text).replace(",", ".") for group in ",."}
+    forms = {text} if text.isdecimal() else {re.sub(rf"(?<=\d)[{group}'’\s](?=\d{{3}}(?!\d))", "", text).replace(",", ".") for group in ",."}
     return [Decimal(n[1]) for form in forms if (n := re.fullmatch(r"[^\w.]*((\d+(\.\d+)?|\.\d+)([eE][+-]?\d{1,9})?)\W*", form))]
 
 
