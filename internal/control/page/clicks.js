@@ -1,4 +1,5 @@
-// Protection for a button that appears, or changes its meaning, where the operator has just clicked.
+// Protection for a button that appears, or changes its meaning, where the operator has just
+// clicked.
 
 const holdTime = 500; // milliseconds
 

@@ -10,8 +10,8 @@ const numberFormats = [".", ","].map((point) => ({
   number: new RegExp(`^[^\\p{L}\\d.,]*(?=[${point}]?\\d)(\\d*)(?:[${point}](\\d*))?(?:e([+-]?\\d{1,9}))?[^\\p{L}\\d]*$`, "iu"),
 }));
 
-// numbersIn returns the numbers that text means with a decimal point, and with a decimal comma. Each
-// is 0.DIGITS times ten to the power of its exponent.
+// numbersIn returns the numbers that text means with a decimal point, and with a decimal comma.
+// Each is 0.DIGITS times ten to the power of its exponent.
 function numbersIn(text) {
   const formats = /[.,]/.test(text) ? numberFormats : [numberFormats[0]]; // otherwise, both agree
   return formats.flatMap(({ groupSeparator, number }) => {

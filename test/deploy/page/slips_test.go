@@ -20,7 +20,8 @@ func (b *tab) centerOf(selector string) point {
 	return js[point](b, "((r) => ({X: r.x + r.width / 2, Y: r.y + r.height / 2}))(document.querySelector("+quote(selector)+").getBoundingClientRect())")
 }
 
-// clickAt presses and releases the mouse button. The second click of a double-click has the count 2.
+// clickAt presses and releases the mouse button. The second click of a double-click has the count
+// 2.
 func (b *tab) clickAt(at point, count int64) {
 	b.t.Helper()
 	for _, kind := range []input.DispatchMouseEventType{input.DispatchMouseEventTypeMousePressed, input.DispatchMouseEventTypeMouseReleased} {
@@ -44,8 +45,8 @@ func (b *tab) repeatEnter() {
 	})
 }
 
-// stopTimers postpones the page's new timers of half a second or more until resume is called. Even on
-// a slow machine, the steps in between then take less than half a second for the page.
+// stopTimers postpones the page's new timers of half a second or more until resume is called. Even
+// on a slow machine, the steps in between then take less than half a second for the page.
 func (b *tab) stopTimers() (resume func()) {
 	b.t.Helper()
 	js[bool](b, `{
@@ -61,8 +62,8 @@ func (b *tab) stopTimers() (resume func()) {
 	return func() { js[bool](b, "resumeTimers()") }
 }
 
-// placeUnderDialog moves the release button to where the dialog's button will appear, as scrolling and
-// the window's width can, and returns that point.
+// placeUnderDialog moves the release button to where the dialog's button will appear, as scrolling
+// and the window's width can, and returns that point.
 func (b *tab) placeUnderDialog() point {
 	b.t.Helper()
 	b.click("#release")
@@ -118,7 +119,8 @@ func TestDialogIgnoresSlips(t *testing.T) {
 	}
 }
 
-// holdDeclineScans makes the page's scans for declines last until they are stopped, as in a large store.
+// holdDeclineScans makes the page's scans for declines last until they are stopped, as in a large
+// store.
 func (b *tab) holdDeclineScans() {
 	b.t.Helper()
 	js[bool](b, `{

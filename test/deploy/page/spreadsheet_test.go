@@ -60,8 +60,8 @@ func TestSpreadsheetTable(t *testing.T) {
 	}
 }
 
-// openAndSave passes a CSV file with one column through LibreOffice Calc. With special set, Calc also
-// detects dates, times and amounts, as Excel always does.
+// openAndSave passes a CSV file with one column through LibreOffice Calc. With special set, Calc
+// also detects dates, times and amounts, as Excel always does.
 func openAndSave(t *testing.T, soffice, profile, locale string, special bool, cells []string) []string {
 	t.Helper()
 	dir := t.TempDir()
@@ -124,8 +124,8 @@ func openOutage(t *testing.T, paid, unpaid []string) *outage {
 	return &outage{tab: b, proxy: p, upstream: u, paid: paid, unpaid: unpaid}
 }
 
-// pasteLines replaces the search text in one step. With paste, Chromium inserts each line separately,
-// which is too slow for thousands.
+// pasteLines replaces the search text in one step. With paste, Chromium inserts each line
+// separately, which is too slow for thousands.
 func (b *tab) pasteLines(lines []string) {
 	b.t.Helper()
 	js[bool](b, "Object.assign(document.querySelector('#search'), {value: "+quote(strings.Join(lines, "\n"))+"}).dispatchEvent(new Event('input'))")
@@ -139,6 +139,7 @@ func (o *outage) resolveByList(list ...string) {
 	if o.isRejected() {
 		o.pasteLines(o.paid)
 	}
+	o.until("!/not all keys/i.test(document.querySelector('#match-note').innerText)") // a scan moves the buttons
 	if o.offersSelectAll() {
 		o.click("#all")
 		o.click("#executed")

@@ -16,7 +16,8 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// This file tests that an operator's ordinary slips with the runbook's script release no paid order.
+// This file tests that an operator's ordinary slips with the runbook's script release no paid
+// order.
 
 // exportOf returns a provider's export of successful payments.
 func exportOf(references ...string) string {
@@ -28,7 +29,8 @@ func exportOf(references ...string) string {
 	return export.String()
 }
 
-// namedSuccesses are edits that give the script two successes which no spreadsheet could have written.
+// namedSuccesses are edits that give the script two successes which no spreadsheet could have
+// written.
 var namedSuccesses = []string{`"inv-0"`, `"first"`, `"inv-99"`, `"last"`}
 
 // answers returns the lines of checked.csv, beginning with its header.
@@ -117,8 +119,8 @@ func TestScriptFindsRoundedPartOfExport(t *testing.T) {
 	o.wantOneChargeEach()
 }
 
-// Orders are charged, wait for a lock while another order succeeds, and then get a 500. An export that
-// begins at that success lacks their charges.
+// Orders are charged, wait for a lock while another order succeeds, and then get a 500. An export
+// that begins at that success lacks their charges.
 func TestScriptReleasesNoChargeBeforeLateError(t *testing.T) {
 	t.Parallel()
 	o := startOutage(t)
@@ -148,7 +150,8 @@ func TestScriptReleasesNoChargeBeforeLateError(t *testing.T) {
 	o.wantOneChargeEach()
 }
 
-// The operator merges the exports if the script says so, and otherwise drops the one that it rejects.
+// The operator merges the exports if the script says so, and otherwise drops the one that it
+// rejects.
 func TestScriptAsksToMergeProviders(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, []string{"card-1", "wallet-1", "wallet-2"}, []string{"card-2"})
