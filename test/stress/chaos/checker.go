@@ -124,7 +124,7 @@ func (r *run) check(c *clients, events []event, index *indexCheck) (*result, err
 		h := &history{
 			attempts: attempts, received: received[key], executions: executions, payments: payments[key], events: events,
 			releases: r.only == release, fingerprint: op.fingerprint, reconciles: op.reconcile, resends: op.resend, patient: op.patient,
-			recordLoss: r.recordLoss,
+			replaysEarly: r.replaysEarly,
 		}
 		if op.resend {
 			h.lackedEvidence = slices.ContainsFunc(attempts, func(a attempt) bool { return evidence.mayHaveClaimedWithout(op.inFlight, a) })

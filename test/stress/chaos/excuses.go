@@ -50,7 +50,7 @@ func (s *excuseShares) add(h *history) {
 	note(excuseUnknown, !h.resends, during.mayBeUnknown())
 	note(excuseLateRecord, delivered, !h.recordedInTime())
 	note(excuseMissingRecord, delivered && !h.resends, !during.mustBeRecorded())
-	note(excuseLostRecord, delivered && h.recordLoss != keepsRecords, h.tolerates(forgotten))
+	note(excuseLostRecord, delivered && h.replaysEarly, h.tolerates(forgotten))
 	note(excuseStalledStream, !h.resends, slices.ContainsFunc(during.attempts, h.mayHaveStalled))
 	first := during.attempts[0]
 	note(excuseLateRollback, h.patient, h.patient && h.rollbackPrevented(first, first.begin+int64(patientLease)))
@@ -75,27 +75,15 @@ func (h *history) faultsEnded() int64 {
 	return h.events[len(h.events)-1].to
 }
 
-// A recordLoss says when a failover may lose a response that a client has seen, although it keeps
-// the key's claim. See docs/operations/stores.md.
-type recordLoss int
-
-const (
-	keepsRecords recordLoss = iota
-	// Redis can replay a record before it has replicated it. The record is then missing until its
-	// instance writes it again, or for good if that instance exits.
-	losesUnconfirmedRecords
-	// Without wait_replicas, an instance also stops repeating a record that only a cut-off master
-	// has.
-	losesCutOffRecords
-)
-
-// tolerates reports whether a failover explains the anomaly a.
+// tolerates reports whether a failover explains the anomaly a. Redis can replay a record before it
+// has replicated it. After a failover, the record is then missing until its instance writes it
+// again, or for good if that instance exits.
 func (h *history) tolerates(a anomaly) bool {
-	if h.recordLoss == keepsRecords || a != forgotten && a != contradictory || h.recordedInTime() {
+	if !h.replaysEarly || a != forgotten && a != contradictory || h.recordedInTime() {
 		return false
 	}
 	// A lookup can replace a missing record before its instance has written it again.
-	if a == contradictory || h.reconciles || h.recordLoss == losesCutOffRecords {
+	if a == contradictory || h.reconciles {
 		return true
 	}
 	return slices.ContainsFunc(h.attempts, func(a attempt) bool { return h.forwarded(a) && exitedAfter(h.events, a) })

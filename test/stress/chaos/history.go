@@ -22,8 +22,8 @@ type history struct {
 	resends     bool        // on_unknown_outcome is set to "resend"
 	patient     bool        // see patientLease
 
-	recordLoss     recordLoss // that of the store
-	lackedEvidence bool       // see evidenceLog.mayHaveClaimedWithout
+	replaysEarly   bool // see tolerates
+	lackedEvidence bool // see evidenceLog.mayHaveClaimedWithout
 }
 
 // An anomaly is a kind of guarantee violation. test/stress/chaos/README.md defines each one.

@@ -25,8 +25,8 @@ type storage struct {
 	healthy func([]*server) error // health check for a multi-server store
 	ha      topology              // nil unless the store is highly available; see haFaults
 	// anomalies that are expected with this store; they are counted but don't fail the run
-	allows     []anomaly
-	recordLoss recordLoss
+	allows       []anomaly
+	replaysEarly bool // see history.tolerates
 }
 
 // A policy is a value of on_unknown_outcome.
@@ -98,17 +98,17 @@ func storages() []storage {
 		// three Sentinels and two replicas
 		{
 			name: "sentinel-ha", section: onSentinels + `}`,
-			setups: sentinelSetups(), healthy: sentinels{}.healthy, ha: sentinels{}, recordLoss: losesCutOffRecords,
+			setups: sentinelSetups(), healthy: sentinels{}.healthy, ha: sentinels{}, replaysEarly: true,
 		},
 		// the same with wait_replicas
 		{
 			name: "sentinel-wait-ha", section: onSentinels + `, wait_replicas: 2}`,
-			setups: sentinelSetups(), healthy: sentinels{}.healthy, ha: sentinels{}, recordLoss: losesUnconfirmedRecords,
+			setups: sentinelSetups(), healthy: sentinels{}.healthy, ha: sentinels{}, replaysEarly: true,
 		},
 		// a Redis Cluster whose masters have replicas
 		{
 			name: "cluster-ha", section: onCluster,
-			setups: clusterSetups(), attach: attachReplicas, healthy: cluster{}.healthy, ha: cluster{}, recordLoss: losesUnconfirmedRecords,
+			setups: clusterSetups(), attach: attachReplicas, healthy: cluster{}.healthy, ha: cluster{}, replaysEarly: true,
 		},
 		// PostgreSQL with a synchronous standby
 		{
@@ -155,12 +155,12 @@ func storages() []storage {
 		// Redis with failover, wait_replicas: 1
 		{
 			name:    "redis-sentinel",
-			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicationHealthy, recordLoss: losesUnconfirmedRecords,
+			section: onSentinel + `, wait_replicas: 1}`, setups: group, healthy: replicationHealthy, replaysEarly: true,
 		},
 		// Redis with failover, no wait_replicas
 		{
 			name:    "redis-failover",
-			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, recordLoss: losesUnconfirmedRecords,
+			section: onSentinel + `}`, setups: group, healthy: replicationHealthy, replaysEarly: true,
 		},
 		// a Redis Cluster of three masters
 		{
