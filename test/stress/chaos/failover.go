@@ -16,8 +16,8 @@ const (
 	// because an election can fail, and a Sentinel that was starved of CPU time does nothing for 30
 	// seconds. The report counts the failovers that did happen.
 	takeOverTime = 10 * time.Second
-	// calmTime is the least time between two faults of a highly available store. Without it, most
-	// keys would be rejected until the faults have ended.
+	// calmTime is the least time between two faults of a store with replicas. Without it, most
+	// keys would be rejected until the faults have ended, and a failover would have none to lose.
 	calmTime        = 4 * time.Second
 	partitionPrefix = "store partitioned: "
 )

@@ -58,7 +58,7 @@ func (n *nemesis) injectEach(ctx context.Context, faults []fault, rng *rand.Rand
 
 // apply injects, repairs, and records one fault. If that fails, it fails the run and returns false.
 func (n *nemesis) apply(ctx context.Context, f fault, instance int, rng *rand.Rand) bool {
-	if n.ha != nil && f.effect == cutsOffAll {
+	if (n.ha != nil || n.replaysEarly) && f.effect == cutsOffAll {
 		wait(ctx, calmTime)
 	}
 	if n.excludesStarts(f) {
