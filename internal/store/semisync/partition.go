@@ -2,6 +2,7 @@ package semisync
 
 import (
 	"cmp"
+	"maps"
 	"math/rand/v2"
 	"time"
 )
@@ -44,8 +45,8 @@ type doubt struct {
 
 func (d doubt) active() bool { return !d.since.IsZero() }
 
-// suspect is called when changes no longer wait for replicas that have not acknowledged since the
-// given time.
+// suspect begins a doubt if replicas are silent, and the Sentinels could vouch for the master, but
+// have not done so since the given time. Its caller no longer waits for those replicas.
 func (p *partition) suspect(since time.Time, awaited int) {
 	isUnexplained := p.link.Silent > 0 && !p.witnesses.vouchSince(since)
 	if isUnexplained && p.witnesses.canVouch(since) && !p.doubt.active() {
@@ -93,8 +94,8 @@ func (m *Master) Hear(t Testimony) (isReplaced bool) {
 	if p.witnesses == nil {
 		p.witnesses = witnesses{}
 	}
-	if !p.doubt.active() {
-		p.witnesses.forgetOld()
+	if !p.doubt.active() { // otherwise, the old testimonies still say whom to ask
+		maps.DeleteFunc(p.witnesses, func(_ string, old Testimony) bool { return time.Since(old.HeardAt) > trustTime })
 	}
 	p.witnesses.hear(t, cmp.Or(p.doubt.since, m.stall.began))
 	if p.doubt.active() && p.witnesses.vouchSince(p.doubt.since) {

@@ -2,7 +2,6 @@ package semisync
 
 import (
 	"fmt"
-	"maps"
 	"math"
 	"time"
 )
@@ -29,15 +28,12 @@ type Testimony struct {
 	ResetAt  time.Time // when it began to monitor that master
 	Peers    []string  // the addresses of the other Sentinels that it knows
 	Quorum   int
+
+	sentinels int // how many it counts, including itself; set by witnesses.hear
 }
 
 // witnesses holds the latest testimony of each Sentinel, by its ID.
-type witnesses map[string]witness
-
-type witness struct {
-	Testimony
-	sentinels int // how many it counts, including itself
-}
+type witnesses map[string]Testimony
 
 // hear records t. silentSince is when the replicas fell silent, or zero.
 //
@@ -45,12 +41,12 @@ type witness struct {
 // includes one that was reset just as a partition began. A later reset is an operator's way of
 // saying that the others are gone.
 func (w witnesses) hear(t Testimony, silentSince time.Time) {
-	sentinels := len(t.Peers) + 1
+	t.sentinels = len(t.Peers) + 1
 	mayLackPeers := t.HeardAt.Sub(t.ResetAt) < meetTime || t.ResetAt.Sub(silentSince).Abs() < meetTime
 	if mayLackPeers && len(w) > 0 {
-		sentinels = max(sentinels, w.sentinels())
+		t.sentinels = max(t.sentinels, w.sentinels())
 	}
-	w[t.Sentinel] = witness{t, sentinels}
+	w[t.Sentinel] = t
 }
 
 // sentinels returns the smallest number of Sentinels that a witness counts. Others may count stale
@@ -78,11 +74,6 @@ func (w witnesses) vouchSince(t time.Time) bool {
 // doesn't count, because an operator would have no Sentinel left to reset after its loss.
 func (w witnesses) canVouch(t time.Time) bool {
 	return w.vouchSince(t.Add(-trustTime)) && w.sentinels() > 1
-}
-
-// forgetOld removes the testimonies that are too old for canVouch.
-func (w witnesses) forgetOld() {
-	maps.DeleteFunc(w, func(_ string, one witness) bool { return time.Since(one.HeardAt) > trustTime })
 }
 
 // weakness returns why the Sentinels can't prevent duplicates in a partition, with the remedy, or
