@@ -122,9 +122,9 @@ def index_numbers(cells: list[str]) -> dict[int, dict[float, str]]:
     """Returns the cells that a spreadsheet may have written, by their number of significant digits and their value."""
     suspects = [cell for cell in cells if not re.search(r"^[1-9][0-9]{15,255}$|[eE]\d", cell)]  # its exponents have a sign
     long = [cell for cell in cells if re.fullmatch("[1-9][0-9]{15,255}", cell)]
-    # It leaves zeros after the 15th digit, but so does chance. Many intact neighbors clear a cell, and close ones count twice.
+    # It leaves zeros after the 15th digit, but so does chance. Many similar, intact neighbors clear a cell, and close ones count twice.
     for i, cell in ((i, cell) for i, cell in enumerate(long) if not cell[15:].strip("0")):
-        intact = [int(other) for other in long[max(0, i - 10):i + 11] if len(other) == len(cell) and other[15:].strip("0")]
+        intact = [int(other) for other in long[max(0, i - 10):i + 11] if abs(int(other) - int(cell)) < 100_000 and other[15:].strip("0")]
         if len(intact) + sum(abs(other - int(cell)) < 10 for other in intact) <= 10:
             suspects.append(cell)
     values: dict[int, dict[float, str]] = {}

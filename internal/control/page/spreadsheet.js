@@ -4,6 +4,7 @@
 const maxDigits = 15; // the significant digits that a spreadsheet keeps
 const minDigits = 10; // the fewest that it writes without an exponent
 const nearby = 10; // the long numbers on each side of one that show whether it was rounded
+const similar = 100_000; // beyond this distance between numbers, chance rarely explains a match
 
 const numberFormats = [".", ","].map((point) => ({
   groupSeparator: new RegExp(`(?<=\\d)(?![${point}])[.,'’\\s](?=\\d{3}(?!\\d))`, "g"),
@@ -31,14 +32,16 @@ function rounded({ digits, exponent }, precision, up = false) {
 const hasAllDigits = (text) => /[1-9]/.test(text.slice(maxDigits));
 
 // unrounded returns the items that are long integers and haven't been rounded. One that ends in
-// zeros counts only among many that don't, because a list can join rounded and original files.
+// zeros counts only among many similar ones that don't, because a list can join rounded and
+// original files.
 function unrounded(items) {
   const long = items.filter(({ value }) => /^[1-9]\d{15,}$/.test(value));
   return new Set(long.filter(({ value }, i) => {
     if (hasAllDigits(value)) return true;
+    const distance = (other) => Math.abs(Number(BigInt(other) - BigInt(value)));
     const witnesses = long.slice(Math.max(0, i - nearby), i + nearby + 1).map((item) => item.value)
-      .filter((other) => other.length === value.length && hasAllDigits(other));
-    const close = witnesses.filter((other) => Math.abs(Number(BigInt(other) - BigInt(value))) < nearby);
+      .filter((other) => distance(other) < similar && hasAllDigits(other));
+    const close = witnesses.filter((other) => distance(other) < nearby);
     return witnesses.length + close.length > nearby; // close ones count twice, or no first or last item would pass
   }));
 }

@@ -269,6 +269,20 @@ func TestListWithRoundedPart(t *testing.T) {
 	o.wantOneChargeEach()
 }
 
+// Sorting has put the only rounded reference of a merged list among intact ones.
+func TestListWithOneRoundedLine(t *testing.T) {
+	t.Parallel()
+	const paid = "2027011007450017"
+	var list []string
+	for i := range 200 {
+		list = append(list, spreadsheet.LongNumbers.Reference(i))
+	}
+
+	o := openOutage(t, []string{paid}, []string{spreadsheet.LongNumbers.Reference(4000)})
+	o.resolveByList(slices.Insert(list, 100, spreadsheet.CutDigits(paid))...)
+	o.wantOneChargeEach()
+}
+
 // The paid order's damaged reference is exactly that of an unpaid order.
 func TestDamagedReferenceMatchesAnotherKey(t *testing.T) {
 	t.Parallel()

@@ -112,6 +112,9 @@ func TestScriptFindsRoundedPartOfExport(t *testing.T) {
 	for _, reference := range paid {
 		export = append(export, spreadsheet.CutDigits(reference))
 	}
+	const stray = "2027011007450017" // sorting by amount has put it among the others
+	paid = append(paid, stray)
+	export = slices.Insert(export, 1000, spreadsheet.CutDigits(stray))
 
 	o := newOutage(t, paid, []string{series.Reference(4000)})
 	o.write("provider.csv", exportOf(export...))
