@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -70,12 +71,15 @@ func (g *sentinelGroup) query(ctx context.Context, address string) (semisync.Tes
 
 	f := fields(master.Val())
 	t := semisync.Testimony{
-		Sentinel: id.Val(), Master: f["runid"], Quorum: int(f.number("quorum")),
+		Sentinel: id.Val(), Master: f["runid"], Count: len(peers.Val()) + 1, Quorum: int(f.number("quorum")),
 		HeardAt: began.Add(-time.Duration(f.number("last-ok-ping-reply")) * time.Millisecond),
 		ResetAt: began.Add(-time.Duration(f.number("role-reported-time")) * time.Millisecond),
 	}
 	for _, peer := range peers.Val() {
-		t.Peers = append(t.Peers, net.JoinHostPort(peer["ip"], peer["port"]))
+		// Another program may have taken a dead Sentinel's address, and must not get the password.
+		if !strings.Contains(peer["flags"], "s_down") {
+			t.Peers = append(t.Peers, net.JoinHostPort(peer["ip"], peer["port"]))
+		}
 	}
 	return t, nil
 }

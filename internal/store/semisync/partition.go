@@ -29,11 +29,12 @@ func (l Link) isAllSilent() bool { return l.Online > 0 && l.Silent == l.Online }
 
 // A partition decides whether a master may be cut off from most Sentinels.
 type partition struct {
-	link      Link
-	linkedAt  time.Time // when the master was first seen with its replicas
-	witnesses witnesses
-	askedAt   time.Time
-	doubt     doubt
+	link           Link
+	linkedAt       time.Time // when the master was first seen with its replicas
+	allSilentSince time.Time // zero unless link shows only silent replicas
+	witnesses      witnesses
+	askedAt        time.Time
+	doubt          doubt
 }
 
 // A doubt is a silence of replicas that the Sentinels have not explained. The zero value is none.
@@ -45,11 +46,15 @@ type doubt struct {
 
 func (d doubt) active() bool { return !d.since.IsZero() }
 
-// suspect begins a doubt if replicas are silent, and the Sentinels could vouch for the master, but
-// have not done so since the given time. Its caller no longer waits for those replicas.
+// isUnexplained reports whether replicas are silent, and the Sentinels could vouch for the master,
+// but have not done so since the given time.
+func (p *partition) isUnexplained(since time.Time) bool {
+	return p.link.Silent > 0 && p.witnesses.canVouch(since) && !p.witnesses.vouchSince(since)
+}
+
+// suspect begins a doubt if the silence is unexplained. Changes no longer wait for those replicas.
 func (p *partition) suspect(since time.Time, awaited int) {
-	isUnexplained := p.link.Silent > 0 && !p.witnesses.vouchSince(since)
-	if isUnexplained && p.witnesses.canVouch(since) && !p.doubt.active() {
+	if !p.doubt.active() && p.isUnexplained(since) {
 		p.doubt = doubt{since: since, online: p.link.Online, awaited: awaited}
 	}
 }
@@ -71,14 +76,20 @@ func (m *Master) ObserveLink(l Link) {
 	if l.RunID != previous.RunID || previous.Online == 0 {
 		p.linkedAt = time.Now()
 	}
+	if !l.isAllSilent() || l.RunID != previous.RunID {
+		p.allSilentSince = time.Time{}
+	}
+	if l.isAllSilent() {
+		p.allSilentSince = cmp.Or(p.allSilentSince, time.Now())
+	}
 
 	switch {
 	case l.RunID != previous.RunID:
 		p.doubt = doubt{}
 	case p.doubt.active() && l.Online-l.Silent >= p.doubt.online:
 		m.endDoubt()
-	case m.awaited == 0 && l.isAllSilent() && !previous.isAllSilent(): // they were behind already
-		p.suspect(time.Now(), 0)
+	case m.awaited == 0 && l.isAllSilent() && time.Since(p.allSilentSince) >= Patience:
+		p.suspect(p.allSilentSince, 0) // they were behind already, so no stall has ended
 	}
 }
 
@@ -113,7 +124,8 @@ func (m *Master) endDoubt() {
 
 // BeginInquiry reports whether an inquiry is due. The caller must then wait for the delay, which
 // spreads the instances' queries over time, and call ObserveLink and Hear in the background. A
-// store calls BeginInquiry periodically, while a change waits, and when it rejects one.
+// store calls BeginInquiry periodically, while a change or a trial waits, and when it rejects a
+// change.
 func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -124,6 +136,8 @@ func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
 		pause = min(time.Since(p.doubt.since)/8, urgentPause)
 	case m.stall.active() && time.Since(m.stall.began) >= hiccup:
 		pause = min(time.Since(m.stall.began)/8, urgentPause)
+	case m.awaited == 0 && p.isUnexplained(p.allSilentSince):
+		pause = shortestPause
 	case p.link.Online > 0:
 		pause = min(time.Since(p.linkedAt)/8, routinePause)
 		delay = rand.N(pause + 1)

@@ -14,7 +14,7 @@ import (
 func (s *server) testify(sentinel, counts int, resetAt time.Time) {
 	time.Sleep(time.Millisecond)
 	s.master.Hear(semisync.Testimony{
-		Sentinel: strconv.Itoa(sentinel), Master: "a", HeardAt: time.Now(), ResetAt: resetAt, Peers: make([]string, counts-1), Quorum: 2,
+		Sentinel: strconv.Itoa(sentinel), Master: "a", HeardAt: time.Now(), ResetAt: resetAt, Count: counts, Quorum: 2,
 	})
 }
 
@@ -87,15 +87,29 @@ func TestSentinelsThatStoppedAnsweringAreNotAwaited(t *testing.T) {
 	})
 }
 
+// A replica that loads a snapshot looks like this too, so the Sentinels get time to vouch.
 func TestReplicasThatWereBehindFallSilent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := startWatched(t, 3, 3, 3)
-		s.prompt.Store(0)
-		s.write(t, 0, semisync.Patience, 2)
-		s.wantCutOff(t, false)
-		s.master.ObserveLink(semisync.Link{RunID: "a", Online: 2, Silent: 2})
-		s.wantCutOff(t, true)
-	})
+	for vouches, want := range map[int]bool{1: true, 2: false} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startWatched(t, 3, 3, 3)
+			s.prompt.Store(0)
+			s.write(t, 0, semisync.Patience, 2)
+			silent := semisync.Link{RunID: "a", Online: 2, Silent: 2}
+			s.master.ObserveLink(silent)
+			s.wantCutOff(t, false)
+
+			for range 4 {
+				time.Sleep(time.Second)
+				if _, due := s.master.BeginInquiry(); due {
+					s.master.ObserveLink(silent)
+					for sentinel := range vouches {
+						s.testify(sentinel, 3, longAgo)
+					}
+				}
+			}
+			s.wantCutOff(t, want)
+		})
+	}
 }
 
 func TestHowARejectionEnds(t *testing.T) {
@@ -113,9 +127,11 @@ func TestHowARejectionEnds(t *testing.T) {
 		"it speaks of another master": {func(s *server) {
 			s.master.Hear(semisync.Testimony{Sentinel: "1", Master: "b", HeardAt: time.Now()})
 		}, true, 0},
-		"a Sentinel has just started":          {func(s *server) { s.testify(0, 1, time.Now()) }, true, 0},
-		"it was reset as the partition began":  {func(s *server) { s.testify(0, 1, time.Now().Add(-time.Hour-semisync.Patience)) }, true, 0},
-		"an operator reset it a moment before": {func(s *server) { s.testify(0, 1, time.Now().Add(-6*time.Second)) }, false, again},
+		"the first has restarted with a new ID": {func(s *server) { s.testify(3, 1, time.Now().Add(-time.Minute)) }, true, 0},
+		"a new Sentinel has met the first":      {func(s *server) { s.testify(3, 2, time.Now()) }, false, again},
+		"the first has just been reset":         {func(s *server) { s.testify(0, 1, time.Now()) }, true, 0},
+		"it was reset as the partition began":   {func(s *server) { s.testify(0, 1, time.Now().Add(-time.Hour-semisync.Patience)) }, true, 0},
+		"an operator reset it a moment before":  {func(s *server) { s.testify(0, 1, time.Now().Add(-6*time.Second)) }, false, again},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

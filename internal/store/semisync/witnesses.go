@@ -26,10 +26,9 @@ type Testimony struct {
 	Master   string    // the master's run ID, or "" if the Sentinel has yet to learn it
 	HeardAt  time.Time // when the master last answered it
 	ResetAt  time.Time // when it began to monitor that master
-	Peers    []string  // the addresses of the other Sentinels that it knows
+	Count    int       // the number of Sentinels that it knows, including itself
+	Peers    []string  // the addresses of the others, unless it judges them to be down
 	Quorum   int
-
-	sentinels int // how many it counts, including itself; set by witnesses.hear
 }
 
 // witnesses holds the latest testimony of each Sentinel, by its ID.
@@ -41,10 +40,16 @@ type witnesses map[string]Testimony
 // includes one that was reset just as a partition began. A later reset is an operator's way of
 // saying that the others are gone.
 func (w witnesses) hear(t Testimony, silentSince time.Time) {
-	t.sentinels = len(t.Peers) + 1
+	// One that restarts with a new ID on the master's side of a partition would vote twice.
+	_, isKnown := w[t.Sentinel]
+	isNewcomer := !isKnown && len(w) > 0 && !silentSince.IsZero()
+	if isNewcomer && 2*t.Count <= w.sentinels() {
+		return
+	}
+
 	mayLackPeers := t.HeardAt.Sub(t.ResetAt) < meetTime || t.ResetAt.Sub(silentSince).Abs() < meetTime
 	if mayLackPeers && len(w) > 0 {
-		t.sentinels = max(t.sentinels, w.sentinels())
+		t.Count = max(t.Count, w.sentinels())
 	}
 	w[t.Sentinel] = t
 }
@@ -54,7 +59,7 @@ func (w witnesses) hear(t Testimony, silentSince time.Time) {
 func (w witnesses) sentinels() int {
 	least := math.MaxInt
 	for _, one := range w {
-		least = min(least, one.sentinels)
+		least = min(least, one.Count)
 	}
 	return least
 }

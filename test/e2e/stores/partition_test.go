@@ -3,6 +3,7 @@ package stores
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -182,6 +183,30 @@ func TestLostReplicasRejectNothing(t *testing.T) {
 		})
 	}
 }
+
+// The master lists a replica as online while it loads its snapshot, although it is silent.
+func TestLostReplicaThatFallsSilentDelaysNothing(t *testing.T) {
+	t.Parallel()
+	d := startDeployment(t, topology{replicas: 1, sentinels: 3})
+	s := startShopOn(t, d.store())
+	p := s.instances[0]
+	d.servers[0].Do("acl", "setuser", "default", "-wait") // leaves the replica behind, but not silent
+	s.payThrough(func() { s.awaitReplicasBehind(t, 1) })
+	d.servers[1].Pause()
+	d.servers[0].Do("acl", "setuser", "default", "+wait")
+
+	harness.Eventually(t, "a long silence", func() bool {
+		s.pay(0)
+		return longLag.MatchString(d.servers[0].Do("info", "replication").(string))
+	})
+	if strings.Contains(p.Log.String(), cutOffMessage) {
+		t.Error("the instance took its master to be cut off")
+	}
+	s.wantEachPaymentOnce(t)
+}
+
+// longLag matches a replica whose silence has lasted through two periodic checks.
+var longLag = regexp.MustCompile(`lag=(1[2-9]|[2-9]\d)`)
 
 // Each pod has a Redis server and a Sentinel, and the master's pod fails over before it stops.
 func TestRollingRestartRejectsNothing(t *testing.T) {
