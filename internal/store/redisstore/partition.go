@@ -56,11 +56,12 @@ func (s *Store) runInquiry(ctx context.Context) {
 	})
 }
 
-// observeLink records what master says about its replicas. It ignores the client of a search, which
-// may have found a server that claims don't reach yet.
+// observeLink records what master says about its replicas, which may make an inquiry due. It
+// ignores the client of a search, which may have found a server that claims don't reach yet.
 func (s *Store) observeLink(master *redis.Client, info serverInfo) {
 	if s.sentinels != nil && master == s.client() && s.observesReplicas(info) {
 		s.stateOf(master).replicas.ObserveLink(semisync.Link{RunID: info.runID, Online: len(info.online), Silent: info.silent})
+		time.AfterFunc(semisync.InquiryPause, s.inquire)
 	}
 }
 

@@ -10,9 +10,9 @@ import (
 // An inquiry is a store's query of the master's Link, and of each Sentinel's Testimony. The pause
 // between two inquiries is an eighth of the time since their cause arose, within these limits.
 const (
-	shortestPause = 250 * time.Millisecond
-	urgentPause   = 2 * time.Second  // the longest while changes wait or are rejected
-	routinePause  = 30 * time.Second // the longest at other times
+	InquiryPause = 250 * time.Millisecond // the shortest
+	urgentPause  = 2 * time.Second        // the longest while changes wait or are rejected
+	routinePause = 30 * time.Second       // the longest at other times
 	// hiccup is how long a stall must last to cause inquiries. A Sentinel pings once a second, so
 	// it may have no news earlier.
 	hiccup = time.Second
@@ -124,8 +124,8 @@ func (m *Master) endDoubt() {
 
 // BeginInquiry reports whether an inquiry is due. The caller must then wait for the delay, which
 // spreads the instances' queries over time, and call ObserveLink and Hear in the background. A
-// store calls BeginInquiry periodically, while a change or a trial waits, and when it rejects a
-// change.
+// store calls BeginInquiry an InquiryPause after each ObserveLink, while a change waits, and when it
+// rejects one.
 func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -137,7 +137,7 @@ func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
 	case m.stall.active() && time.Since(m.stall.began) >= hiccup:
 		pause = min(time.Since(m.stall.began)/8, urgentPause)
 	case m.awaited == 0 && p.isUnexplained(p.allSilentSince):
-		pause = shortestPause
+		pause = InquiryPause
 	case p.link.Online > 0:
 		pause = min(time.Since(p.linkedAt)/8, routinePause)
 		delay = rand.N(pause + 1)
@@ -145,7 +145,7 @@ func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
 		return 0, false
 	}
 
-	if time.Since(p.askedAt) < max(pause, shortestPause) {
+	if time.Since(p.askedAt) < max(pause, InquiryPause) {
 		return 0, false
 	}
 	p.askedAt = time.Now()
