@@ -97,7 +97,7 @@ func (r *renewer) applyTrust(conn *pgx.ConnConfig) {
 		config.RootCAs = r.trust.RootCAs
 		// With sslmode=require or verify-ca, this function holds the CA certificates instead.
 		if verify := r.trust.VerifyPeerCertificate; verify != nil {
-			config.VerifyPeerCertificate = verify
+			config.VerifyPeerCertificate = verify //nolint:gosec // pgx has no session cache, so it resumes none
 		}
 	}
 }

@@ -60,7 +60,8 @@ func (s *Store) runInquiry(ctx context.Context) {
 // ignores the client of a search, which may have found a server that claims don't reach yet.
 func (s *Store) observeLink(master *redis.Client, info serverInfo) {
 	if s.sentinels != nil && master == s.client() && s.observesReplicas(info) {
-		s.stateOf(master).replicas.ObserveLink(semisync.Link{RunID: info.runID, Online: len(info.online), Silent: info.silent})
+		link := semisync.Link{RunID: info.runID, Online: len(info.online), Silent: info.silent}
+		s.stateOf(master).replicas.ObserveLink(link)
 		time.AfterFunc(semisync.InquiryPause, s.inquire)
 	}
 }

@@ -185,7 +185,7 @@ func TestSharedKeyLeadsToIdentityGuide(t *testing.T) {
 			p.Send(t, bob).WantRejected(t, test.status, test.code)
 			up.WantExecutions(t, 1)
 
-			start := fmt.Sprintf("| %d | `%s` |", test.status, test.code)
+			start := fmt.Sprintf("| %d | %#q |", test.status, test.code)
 			leadsToGuide := func(row string) bool {
 				return strings.HasPrefix(row, start) && strings.Contains(row, "](../guides/identity.md)")
 			}

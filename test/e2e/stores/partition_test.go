@@ -12,7 +12,7 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
-// This file tests partitions between a master and its Sentinels, and the events that look like them.
+// This file tests partitions between a master and its Sentinels, and events that look like them.
 
 const cutOffMessage = "has lost contact with a replica and with most Sentinels"
 

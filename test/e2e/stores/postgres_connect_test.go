@@ -84,7 +84,7 @@ func homeWith(t *testing.T, files map[string]string) string {
 func encryptKey(t *testing.T, key, password string) string {
 	t.Helper()
 	block, _ := pem.Decode([]byte(key))
-	block, err := x509.EncryptPEMBlock(rand.Reader, block.Type, block.Bytes, []byte(password), x509.PEMCipherAES256) //nolint:staticcheck // see above
+	block, err := x509.EncryptPEMBlock(rand.Reader, block.Type, block.Bytes, []byte(password), x509.PEMCipherAES256)
 	if err != nil {
 		t.Fatal(err)
 	}
