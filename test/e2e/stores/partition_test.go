@@ -155,12 +155,13 @@ func TestLostReplicasRejectNothing(t *testing.T) {
 			_ = os.Remove(filepath.Join(d.servers[1].Dir(), "dump.rdb")) // it would allow a partial one
 			d.servers[1].Restart()
 		}},
-		"the replicas freeze":    {topology: usual, disrupt: freeze},
-		"their node dies":        {topology: usual, disrupt: loseWith(1)},
-		"one of two sites dies":  {topology: topology{replicas: 2, sentinels: 4}, disrupt: loseWith(2)},
-		"stale Sentinels":        {usual, (*deployment).replaceSentinels, loseWith(1)},
-		"a single Sentinel dies": {topology: topology{replicas: 1, sentinels: 1}, disrupt: loseWith(1)},
-		"no Sentinel":            {topology: topology{replicas: 2}, disrupt: freeze},
+		"the replicas freeze":   {topology: usual, disrupt: freeze},
+		"their node dies":       {topology: usual, disrupt: loseWith(1)},
+		"one of two sites dies": {topology: topology{replicas: 2, sentinels: 4}, disrupt: loseWith(2)},
+		"stale Sentinels":       {usual, (*deployment).replaceSentinels, loseWith(1)},
+		// The proxy must still reach it, because each new connection to the master needs a Sentinel.
+		"a single Sentinel": {topology{replicas: 1, sentinels: 1}, (*deployment).spareClients, loseWith(1)},
+		"no Sentinel":       {topology: topology{replicas: 2}, disrupt: freeze},
 		"Sentinels that never answered": {
 			usual, func(d *deployment) { d.separate(hostsOf(d.monitors[1:]...)...) }, loseWith(2),
 		},
