@@ -68,7 +68,10 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
 
     results: dict[str, list[str]] = {}
     phrases: list[tuple[str, int]] = []  # the words of a cell from each word on, and its line
-    for line, row in read(file, [column, status])[0].items():
+    rows, _, above = read(file, [column, status])
+    for line, text in enumerate(map(words, above), 1):  # a title, or a merged export with other columns
+        phrases += [(text[space.start():space.start() + 1024], line) for space in re.finditer(" (?=.)", text)]
+    for line, row in rows.items():
         reference, state = row[column].strip(), row[status].strip()
         if re.fullmatch(r"|#\S+[!?]|##+|Err:\d+", reference):  # empty, or a spreadsheet's error
             sys.exit(f"{file}, line {line}: the row has no reference in {column!r}. Remove it only if it is none of the unresolved operations.")
@@ -81,6 +84,7 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
     phrases.sort()
     values = index_numbers(list(results))
     dates = {re.sub(r"\d", "0", cell) for cell in results if DATE_OUTPUT.match(cell)}  # their formats; a conversion changes the format
+    parts = {frozenset(words(cell).split()) for cell in results if DATE_OUTPUT.match(cell)}  # or swaps the day and the month
 
     def find(reference: str) -> list[str]:
         if reference in results:
@@ -88,7 +92,7 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
         i = bisect.bisect_left(phrases, (words(reference), 0))
         if i < len(phrases) and phrases[i][0].startswith(words(reference)):
             return [f"line {phrases[i][1]} of {file} may have it in another spelling"]
-        if DATE_INPUT.fullmatch(reference) and dates and dates != {re.sub(r"\d", "0", reference)}:
+        if DATE_INPUT.fullmatch(reference) and (dates - {re.sub(r"\d", "0", reference)} or frozenset(words(reference).split()) in parts):
             return [f"a spreadsheet may have turned it into a date in {file}"]
         cells = [kept.get(float(Context(digits, rounding, traps=[]).plus(value)))
                  for value in numbers(reference) for digits, kept in values.items() for rounding in (ROUND_DOWN, ROUND_UP)]
@@ -120,13 +124,8 @@ def numbers(text: str) -> list[Decimal]:
 
 def index_numbers(cells: list[str]) -> dict[int, dict[float, str]]:
     """Returns the cells that a spreadsheet may have written, by their number of significant digits and their value."""
-    suspects = [cell for cell in cells if not re.search(r"^[1-9][0-9]{15,255}$|[eE]\d", cell)]  # its exponents have a sign
-    long = [cell for cell in cells if re.fullmatch("[1-9][0-9]{15,255}", cell)]
-    # It leaves zeros after the 15th digit, but so does chance. Many similar, intact neighbors clear a cell, and close ones count twice.
-    for i, cell in ((i, cell) for i, cell in enumerate(long) if not cell[15:].strip("0")):
-        intact = [int(other) for other in long[max(0, i - 10):i + 11] if abs(int(other) - int(cell)) < 100_000 and other[15:].strip("0")]
-        if len(intact) + sum(abs(other - int(cell)) < 10 for other in intact) <= 10:
-            suspects.append(cell)
+    # It leaves only zeros after the 15th digit, and its exponents have a sign.
+    suspects = [cell for cell in cells if not re.search(r"^[1-9][0-9]{14}0*[1-9][0-9]*$|[eE]\d", cell)]
     values: dict[int, dict[float, str]] = {}
     for cell, value in ((cell, value) for cell in suspects for value in numbers(cell)):
         digits = min(15, max(len(value.as_tuple().digits), 1 if "e" in cell.lower() else 10))  # Excel shows as few as 10
@@ -134,8 +133,8 @@ def index_numbers(cells: list[str]) -> dict[int, dict[float, str]]:
     return values
 
 
-def read(file: str, required: list[str]) -> tuple[dict[int, dict[str, str]], list[str]]:
-    """Returns the rows of a CSV file by their line numbers, and its columns. The header is the first line with the required ones."""
+def read(file: str, required: list[str]) -> tuple[dict[int, dict[str, str]], list[str], list[str]]:
+    """Returns the rows of a CSV file by their line numbers, its columns, and the lines above the first with the required columns."""
     try:
         with open(file, newline="", encoding="utf-8-sig") as text:
             lines = text.readlines() or [""]
@@ -162,7 +161,7 @@ def read(file: str, required: list[str]) -> tuple[dict[int, dict[str, str]], lis
             sys.exit(f"{file}, line {line}: the row has {len(cells)} cells, but the header has {len(columns)}.")
         elif all(name.lower() in names for name in required) and names != [name.lower() for name in columns]:
             sys.exit(f"{file}, line {line}: another header has different columns. Give every page the same columns.")
-    return {line: dict(zip(columns, cells)) for line, cells in records.items()}, columns
+    return {line: dict(zip(columns, cells)) for line, cells in records.items()}, columns, lines[:start]
 
 
 def parse_time(text: str) -> datetime:
@@ -217,8 +216,8 @@ def prove_searches() -> None:
 def main() -> None:
     sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack a reference's characters
     prove_searches()
-    rows, columns = read("failed.csv", ["since", "state", "cause", "route", "method", "path", "reference", "reference_inexact", "outcome"])
-    all_rows, _ = read("all.csv", ["key_hash", "reference"])
+    rows, columns, _ = read("failed.csv", ["since", "state", "cause", "route", "method", "path", "reference", "reference_inexact", "outcome"])
+    all_rows, _, _ = read("all.csv", ["key_hash", "reference"])
     uses = Counter(row["reference"] for row in all_rows.values())
     for row in rows.values():
         row["outcome"], reason = check(row, uses)

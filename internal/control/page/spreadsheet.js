@@ -1,5 +1,5 @@
 // Finding a reference in a list that a spreadsheet has opened and saved. examples/runbook/check.py
-// follows the same rules, and test/support/spreadsheet has the table that tests both.
+// follows similar rules, and test/support/spreadsheet has the table that tests both.
 
 const maxDigits = 15; // the significant digits that a spreadsheet keeps
 const minDigits = 10; // the fewest that it writes without an exponent

@@ -85,6 +85,9 @@ func TestScriptReadsSimilarNumbers(t *testing.T) {
 			t.Parallel()
 			paid := []string{series.Reference(17), series.Reference(120), series.Reference(1500)}
 			unpaid := []string{series.Reference(3), series.Reference(12), series.Reference(1200), series.Reference(1997)}
+			if series == spreadsheet.LongNumbers { // any other may have been rounded to a neighbor, and stays blank
+				unpaid = []string{series.Reference(10), series.Reference(1200)}
+			}
 			export := []string{"first", "last"}
 			for i := range 2000 {
 				if !slices.Contains(unpaid, series.Reference(i)) {
@@ -112,14 +115,32 @@ func TestScriptFindsRoundedPartOfExport(t *testing.T) {
 	for _, reference := range paid {
 		export = append(export, spreadsheet.CutDigits(reference))
 	}
-	const stray = "2027011007450017" // sorting by amount has put it among the others
+	stray := series.Reference(1017) // sorting has put it among its intact neighbors
 	paid = append(paid, stray)
-	export = slices.Insert(export, 1000, spreadsheet.CutDigits(stray))
+	export[slices.Index(export, stray)] = spreadsheet.CutDigits(stray)
 
 	o := newOutage(t, paid, []string{series.Reference(4000)})
 	o.write("provider.csv", exportOf(export...))
 	o.check(documentedExport(t))
 	o.wantOneChargeEach()
+}
+
+// The first of two merged exports has other columns, or the day and the month have changed places.
+func TestScriptReleasesNoRowInAnotherForm(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ paid, export string }{
+		"more columns":    {"inv-5", "id,merchant_ref,state\nx1,inv-5,succeeded\n" + exportOf("first", "last")},
+		"swapped columns": {"inv-5", "state,merchant_ref\nsucceeded,inv-5\n" + exportOf("first", "last")},
+		"swapped date":    {"02/01/2027", exportOf("first", "01/02/2027", "last")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutage(t, []string{tt.paid}, []string{"inv-9"})
+			o.write("provider.csv", tt.export)
+			o.check(documentedExport(t), namedSuccesses...)
+			o.wantOneChargeEach()
+		})
+	}
 }
 
 // Orders are charged, wait for a lock while another order succeeds, and then get a 500. An export
