@@ -34,8 +34,14 @@ type deployment struct {
 const sentinelPermissions = "-@all +hello +ping +subscribe +sentinel|get-master-addr-by-name " +
 	"+sentinel|master +sentinel|sentinels +sentinel|myid"
 
+// deployments is a semaphore that keeps the relays of parallel subtests from delaying each other.
+var deployments = make(chan struct{}, 5)
+
 func startDeployment(t *testing.T, setup topology) *deployment {
 	t.Helper()
+	deployments <- struct{}{}
+	t.Cleanup(func() { <-deployments })
+
 	d := &deployment{network: newNetwork(t), topology: setup}
 	if setup.tls {
 		ca := harness.NewCA(t)

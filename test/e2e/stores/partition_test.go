@@ -13,6 +13,9 @@ import (
 )
 
 // This file tests partitions between a master and its Sentinels, and events that look like them.
+//
+// Tests with a deployment don't run beside others, because all of its traffic passes through relays
+// in this process. If those add 100 ms, the replicas are behind before the partition begins.
 
 const cutOffMessage = "has lost contact with a replica and with most Sentinels"
 
@@ -51,7 +54,6 @@ func (s *shop) awaitVerdict(t *testing.T, executions int) {
 
 // The master keeps the first Sentinel, and the others replace it.
 func TestPartitionRepeatsNothing(t *testing.T) {
-	t.Parallel()
 	allSentinels := func(d *deployment) harness.Store { return d.store() }
 	withProxy := func(d *deployment) { d.separate(d.servers[0].host, d.monitors[0].host, clientHost) }
 	for name, tt := range map[string]struct {
@@ -102,7 +104,6 @@ func TestPartitionRepeatsNothing(t *testing.T) {
 // One payment ends during the partition, and the next arrives after the instance has given up its
 // replica.
 func TestPartitionOfQuietInstance(t *testing.T) {
-	t.Parallel()
 	d := startDeployment(t, topology{replicas: 1, sentinels: 3})
 	s := startShopOn(t, d.store())
 	gate := harness.NewGate(t)
@@ -125,7 +126,6 @@ func TestPartitionOfQuietInstance(t *testing.T) {
 }
 
 func TestLostReplicasRejectNothing(t *testing.T) {
-	t.Parallel()
 	freeze := func(d *deployment) {
 		for _, n := range d.servers[1:] {
 			n.Pause()
@@ -187,7 +187,6 @@ func TestLostReplicasRejectNothing(t *testing.T) {
 
 // The master lists a replica as online while it loads its snapshot, although it is silent.
 func TestLostReplicaThatFallsSilentDelaysNothing(t *testing.T) {
-	t.Parallel()
 	d := startDeployment(t, topology{replicas: 1, sentinels: 3})
 	s := startShopOn(t, d.store())
 	p := s.instances[0]
@@ -211,7 +210,6 @@ var longLag = regexp.MustCompile(`lag=(1[2-9]|[2-9]\d)`)
 
 // Each pod has a Redis server and a Sentinel, and the master's pod fails over before it stops.
 func TestRollingRestartRejectsNothing(t *testing.T) {
-	t.Parallel()
 	d := startDeployment(t, topology{replicas: 2, sentinels: 3})
 	s := startShopOn(t, d.store())
 	restart := func(server, sentinel *node) {
@@ -237,7 +235,6 @@ func TestRollingRestartRejectsNothing(t *testing.T) {
 
 // The replica and two Sentinels are down for good, which looks like a partition.
 func TestPartitionRejectsOnlyNewKeys(t *testing.T) {
-	t.Parallel()
 	d := startDeployment(t, topology{replicas: 1, sentinels: 3})
 	master := d.servers[0]
 	up := harness.NewUpstream(t, harness.Created)
@@ -287,7 +284,6 @@ func TestPartitionRejectsOnlyNewKeys(t *testing.T) {
 }
 
 func TestPartitionWeaknessIsReported(t *testing.T) {
-	t.Parallel()
 	const warning = "Redis forgets keys in a partition"
 	for name, tt := range map[string]struct {
 		sentinels int
