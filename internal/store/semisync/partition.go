@@ -124,8 +124,8 @@ func (m *Master) endDoubt() {
 
 // BeginInquiry reports whether an inquiry is due. The caller must then wait for the delay, which
 // spreads the instances' queries over time, and call ObserveLink and Hear in the background. A
-// store calls BeginInquiry an InquiryPause after each ObserveLink, while a change waits, and when it
-// rejects one.
+// store calls BeginInquiry an InquiryPause after each ObserveLink, while a change waits, and when
+// it rejects one.
 func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -159,7 +159,7 @@ func TestLostReplicasRejectNothing(t *testing.T) {
 		"their node dies":       {topology: usual, disrupt: loseWith(1)},
 		"one of two sites dies": {topology: topology{replicas: 2, sentinels: 4}, disrupt: loseWith(2)},
 		"stale Sentinels":       {usual, (*deployment).replaceSentinels, loseWith(1)},
-		// The proxy must still reach it, because each new connection to the master needs a Sentinel.
+		// The proxy must still reach it, because a new connection to the master needs a Sentinel.
 		"a single Sentinel": {topology{replicas: 1, sentinels: 1}, (*deployment).spareClients, loseWith(1)},
 		"no Sentinel":       {topology: topology{replicas: 2}, disrupt: freeze},
 		"Sentinels that never answered": {
