@@ -34,13 +34,18 @@ func startSpike(t *testing.T, c harness.Config, overflow harness.Handler) *spike
 	for range capacity {
 		s.gate.AwaitArrival(t)
 	}
-	// Two rejections set the limit. After two more, it holds for 8 s, and after a fifth for 16 s.
+
+	// Two rejections set the limit, and a third makes it hold for 2 s. After a fourth, it holds for
+	// 8 s, and is then given up because the gate lets nothing through. The queue must be full before
+	// that time begins, so the payments are counted here instead of in slow scrapes of the metrics.
 	harness.Eventually(t, "a confirmed limit", func() bool {
-		waiting := int(s.Waiting(t, "backlog"))
-		if waiting < queueLength && capacity+answered(s.payments)+waiting >= len(s.payments) {
-			s.payments = append(s.payments, pay(s.Proxy))
+		queued := len(s.payments) - answered(s.payments) - capacity
+		missing := 1 - queued
+		if rejected.Load() >= 3 {
+			missing = queueLength + 1 - queued
 		}
-		return waiting >= queueLength && rejected.Load() >= 4 && s.Metric(t, learnedLimit) == capacity
+		s.payments = append(s.payments, paySteadily(s.Proxy, missing, 0)...)
+		return rejected.Load() >= 4 && s.Waiting(t, "backlog") >= queueLength && s.Metric(t, learnedLimit) == capacity
 	})
 	return s
 }
