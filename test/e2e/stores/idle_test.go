@@ -9,8 +9,9 @@ import (
 	"idemproxy/test/support/testenv"
 )
 
+// This test doesn't run beside others. Their load would make the instance's periodic jobs overlap,
+// so that they really need a second connection.
 func TestSpareConnectionsAreClosed(t *testing.T) {
-	t.Parallel()
 	server := testenv.StartPostgres(t)
 	connections := func() int64 {
 		return server.Query("SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()")
