@@ -3,6 +3,7 @@ package stores
 import (
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"idemproxy/test/support/testenv"
@@ -29,6 +30,8 @@ type node struct {
 	host   string
 	public string // the address of its relay, which it announces
 	target string // the address that the relay connects to
+	// visits counts the connections from the proxy that have ended.
+	visits atomic.Int64
 }
 
 func newNetwork(t *testing.T) *network {
@@ -68,6 +71,13 @@ func (n *network) awaitPath(from, to string) {
 	for n.apart[from] != n.apart[to] && (from != clientHost || !n.sparesClients) {
 		n.moved.Wait()
 	}
+}
+
+// reaches reports whether the proxy is on the same side as the given node.
+func (n *network) reaches(to *node) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.apart[clientHost] == n.apart[to.host]
 }
 
 // listen returns an address that leads to the given nodes in turn, like a Kubernetes Service.
@@ -111,4 +121,7 @@ func (n *network) relay(client net.Conn, to *node) {
 	}
 	go forward(server, client)
 	forward(client, server)
+	if from == clientHost {
+		to.visits.Add(1)
+	}
 }

@@ -19,14 +19,27 @@ import (
 
 const cutOffMessage = "has lost contact with a replica and with most Sentinels"
 
-// startShopOn starts a shop, and waits until its instance has had time to query the Sentinels.
-func startShopOn(t *testing.T, store harness.Store) *shop {
-	t.Helper()
-	s := startShop(t, store, 1, harness.PaymentsRoute)
+// startShop starts a shop, and waits until its instance has queried the Sentinels.
+func (d *deployment) startShop(store harness.Store) *shop {
+	d.t.Helper()
+	s := startShop(d.t, store, 1, harness.PaymentsRoute)
 	s.pay(0)
-	awaitMarkerWrites(t, s.instances[0])
-	s.awaitReplicasBehind(t, 0)
+	d.awaitInquiries()
+	s.awaitReplicasBehind(d.t, 0)
 	return s
+}
+
+// awaitInquiries waits until the proxy has heard from each Sentinel that it reaches. A partition
+// before that is like one that began before the instance's start. Each query has a connection of
+// its own, but so does the search for the master, so one connection proves nothing.
+func (d *deployment) awaitInquiries() {
+	d.t.Helper()
+	for _, w := range d.monitors {
+		w.visits.Store(0)
+	}
+	for _, w := range d.monitors {
+		harness.Eventually(d.t, "queries of a Sentinel", func() bool { return w.visits.Load() >= 3 || !d.reaches(w) })
+	}
 }
 
 // payThrough makes some payments while disrupt runs, and then waits until they have ended.
@@ -42,13 +55,14 @@ func (s *shop) payThrough(disrupt func()) {
 	disrupt()
 }
 
-// awaitVerdict waits until a payment has been rejected, or the given number have run.
+// awaitVerdict waits until the instance has given up a replica, and has then either found its
+// master cut off, or executed the given number of payments.
 func (s *shop) awaitVerdict(t *testing.T, executions int) {
 	t.Helper()
+	p := s.instances[0]
+	p.AwaitMetricAtLeast(t, "store_replicas_behind", 1)
 	harness.Eventually(t, "payments to be rejected or executed", func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.unavailable > 0 || len(s.up.Requests()) >= executions
+		return strings.Contains(p.Log.String(), cutOffMessage) || len(s.up.Requests()) >= executions
 	})
 }
 
@@ -80,6 +94,10 @@ func TestPartitionRepeatsNothing(t *testing.T) {
 		"one replica stays with the master": {topology{replicas: 2, sentinels: 3}, allSentinels, func(d *deployment) {
 			d.separate(d.servers[0].host, d.servers[1].host, d.monitors[0].host, clientHost)
 		}},
+		// A new connection to the master needs a Sentinel, so the waits for the replica fill the pool.
+		"no Sentinel stays with the master": {topology{replicas: 1, sentinels: 3}, allSentinels, func(d *deployment) {
+			d.separate(d.servers[0].host, clientHost)
+		}},
 		"the master's Sentinel has just been reset": {topology{replicas: 1, sentinels: 3}, allSentinels, func(d *deployment) {
 			withProxy(d)
 			d.monitors[0].Do("sentinel", "reset", "m")
@@ -88,7 +106,7 @@ func TestPartitionRepeatsNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := startDeployment(t, tt.topology)
-			s := startShopOn(t, tt.store(d))
+			s := d.startShop(tt.store(d))
 			tt.cut(d)
 			s.payThrough(func() {
 				s.awaitVerdict(t, 1+harness.TrafficClients)
@@ -102,27 +120,32 @@ func TestPartitionRepeatsNothing(t *testing.T) {
 }
 
 // One payment ends during the partition, and the next arrives after the instance has given up its
-// replica.
+// replica. Without a Sentinel on its side, the instance can't add to its few connections.
 func TestPartitionOfQuietInstance(t *testing.T) {
-	d := startDeployment(t, topology{replicas: 1, sentinels: 3})
-	s := startShopOn(t, d.store())
-	gate := harness.NewGate(t)
-	s.up.SetHandler(harness.Gated(gate, harness.Created))
-	running, late := harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}
-	pending := s.instances[0].SendAsync(running)
-	gate.AwaitArrival(t)
+	for name, sentinels := range map[string]int{"with a Sentinel": 1, "without a Sentinel": 0} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startDeployment(t, topology{replicas: 1, sentinels: 3})
+			s := d.startShop(d.store())
+			gate := harness.NewGate(t)
+			s.up.SetHandler(harness.Gated(gate, harness.Created))
+			running, late := harness.Request{Key: harness.NewKey()}, harness.Request{Key: harness.NewKey()}
+			pending := s.instances[0].SendAsync(running)
+			gate.AwaitArrival(t)
 
-	d.separate(d.servers[0].host, d.monitors[0].host, clientHost)
-	s.awaitReplicasBehind(t, 1)
-	gate.Open()
-	pending.Wait(t).WantFresh(t, 201)
-	s.instances[0].Send(t, late).WantRejected(t, 503, "store_unavailable")
+			d.separate(append(hostsOf(d.monitors[:sentinels]...), d.servers[0].host, clientHost)...)
+			s.awaitReplicasBehind(t, 1)
+			gate.Open()
+			pending.Wait(t).WantFresh(t, 201)
+			s.instances[0].Send(t, late).WantRejected(t, 503, "store_unavailable")
 
-	d.failOver()
-	d.separate()
-	d.follow()
-	s.payments = append(s.payments, running, late)
-	s.wantEachPaymentOnce(t)
+			d.failOver()
+			d.separate()
+			d.follow()
+			s.payments = append(s.payments, running, late)
+			s.wantEachPaymentOnce(t)
+		})
+	}
 }
 
 func TestLostReplicasRejectNothing(t *testing.T) {
@@ -175,7 +198,7 @@ func TestLostReplicasRejectNothing(t *testing.T) {
 			if tt.prepare != nil {
 				tt.prepare(d)
 			}
-			s := startShopOn(t, d.store())
+			s := d.startShop(d.store())
 			tt.disrupt(d)
 			s.payThrough(func() { s.awaitReplicasBehind(t, float64(tt.replicas)) })
 			s.pay(0)
@@ -188,7 +211,7 @@ func TestLostReplicasRejectNothing(t *testing.T) {
 // The master lists a replica as online while it loads its snapshot, although it is silent.
 func TestLostReplicaThatFallsSilentDelaysNothing(t *testing.T) {
 	d := startDeployment(t, topology{replicas: 1, sentinels: 3})
-	s := startShopOn(t, d.store())
+	s := d.startShop(d.store())
 	p := s.instances[0]
 	d.servers[0].Do("acl", "setuser", "default", "-wait") // leaves the replica behind, but not silent
 	s.payThrough(func() { s.awaitReplicasBehind(t, 1) })
@@ -211,7 +234,7 @@ var longLag = regexp.MustCompile(`lag=(1[2-9]|[2-9]\d)`)
 // Each pod has a Redis server and a Sentinel, and the master's pod fails over before it stops.
 func TestRollingRestartRejectsNothing(t *testing.T) {
 	d := startDeployment(t, topology{replicas: 2, sentinels: 3})
-	s := startShopOn(t, d.store())
+	s := d.startShop(d.store())
 	restart := func(server, sentinel *node) {
 		sentinel.Stop()
 		server.Stop()
@@ -248,7 +271,7 @@ func TestPartitionRejectsOnlyNewKeys(t *testing.T) {
 	running := harness.Request{Key: harness.NewKey()}
 	pending := p.SendAsync(running)
 	gate.AwaitArrival(t)
-	awaitMarkerWrites(t, p.Proxy)
+	d.awaitInquiries()
 
 	d.separate(d.servers[1].host, d.monitors[1].host, d.monitors[2].host)
 	p.AwaitLog(t, "store unavailable", cutOffMessage, "SENTINEL RESET")
