@@ -41,10 +41,7 @@ func (s *Store) runInquiry(ctx context.Context) {
 	master := s.client().(*redis.Client)
 	infoCtx, cancel := s.timeout.Apply(ctx)
 	defer cancel()
-	info, err := queryInfo(infoCtx, master)
-	if err != nil {
-		return
-	}
+	info, _ := queryInfo(infoCtx, master) // observeLink ignores the zero value
 	s.observeLink(master, info)
 
 	state := s.stateOf(master)
@@ -54,6 +51,18 @@ func (s *Store) runInquiry(ctx context.Context) {
 			s.lookForSuccessor(state, rosterID)
 		}
 	})
+}
+
+// execWait sends a pipeline that ends with WAIT. Each of its commands gets its own error.
+//
+// During a stall, such pipelines can occupy every open connection, and leave none for an inquiry.
+// They then carry INFO too, so that no replica is given up before its silence has been noticed.
+func (s *Store) execWait(ctx context.Context, master *redis.Client, pipe redis.Pipeliner) {
+	if s.sentinels != nil && s.stateOf(master).replicas.Stalled() {
+		info := pipe.Info(ctx)
+		defer func() { s.observeLink(master, parseInfo(info.Val())) }()
+	}
+	_, _ = pipe.Exec(ctx)
 }
 
 // observeLink records what master says about its replicas, which may make an inquiry due. It

@@ -66,7 +66,7 @@ func (s *Store) sendQueries(ctx context.Context, queries ...*replicaQuery) {
 			_ = pipe.Process(ctx, q.touch) // only queues the command
 		}
 		_ = pipe.Process(ctx, wait)
-		_, _ = pipe.Exec(ctx) // each command has its own error
+		s.execWait(ctx, master, pipe)
 	}
 
 	for _, q := range queries {

@@ -27,7 +27,7 @@ type Testimony struct {
 	HeardAt  time.Time // when the master last answered it
 	ResetAt  time.Time // when it began to monitor that master
 	Count    int       // the number of Sentinels that it knows, including itself
-	Peers    []string  // the addresses of the others, unless it judges them to be down
+	Peers    []string  // the addresses of the others, except those that it considers down
 	Quorum   int
 }
 
