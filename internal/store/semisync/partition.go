@@ -52,6 +52,12 @@ func (p *partition) isUnexplained(since time.Time) bool {
 	return p.link.Silent > 0 && p.witnesses.canVouch(since) && !p.witnesses.vouchSince(since)
 }
 
+// awaitsSentinels reports whether the Sentinels still have time to explain the current stall.
+// Earlier stalls shorten the wait for a replica, but must not shorten that time.
+func (m *Master) awaitsSentinels() bool {
+	return time.Since(m.stall.began) < Patience && m.partition.isUnexplained(m.stall.began)
+}
+
 // suspect begins a doubt if the silence is unexplained. Changes no longer wait for those replicas.
 func (p *partition) suspect(since time.Time, awaited int) {
 	if !p.doubt.active() && p.isUnexplained(since) {
@@ -119,6 +125,7 @@ func (m *Master) Hear(t Testimony) (isReplaced bool) {
 // a failover.
 func (m *Master) endDoubt() {
 	m.awaited = max(m.awaited, m.partition.doubt.awaited)
+	m.known = max(m.known, m.awaited)
 	m.partition.doubt = doubt{}
 }
 

@@ -87,6 +87,27 @@ func TestSentinelsThatStoppedAnsweringAreNotAwaited(t *testing.T) {
 	})
 }
 
+// An earlier stall has used up most of the patience, but the Sentinels need over a second to vouch.
+func TestSecondStallLetsSentinelsVouch(t *testing.T) {
+	const firstStall, vouchTime = semisync.Patience - 500*time.Millisecond, 1500 * time.Millisecond
+	synctest.Test(t, func(t *testing.T) {
+		s := startWatched(t, 3, 3, 3)
+		s.prompt.Store(1)
+		time.AfterFunc(firstStall, func() { s.prompt.Store(2) })
+		s.write(t, 0, firstStall, 0)
+
+		time.Sleep(10 * time.Second)
+		s.prompt.Store(1)
+		s.master.ObserveLink(semisync.Link{RunID: "a", Online: 2, Silent: 1})
+		time.AfterFunc(vouchTime, func() {
+			s.testify(0, 3, longAgo)
+			s.testify(1, 3, longAgo)
+		})
+		s.write(t, 0, vouchTime, 1)
+		s.wantCutOff(t, false)
+	})
+}
+
 // A replica that loads a snapshot looks like this too, so the Sentinels get time to vouch.
 func TestReplicasThatWereBehindFallSilent(t *testing.T) {
 	for vouches, want := range map[int]bool{1: true, 2: false} {
@@ -138,11 +159,15 @@ func TestHowARejectionEnds(t *testing.T) {
 				s := startWatched(t, 3, 3, 3)
 				s.silence(t, 2)
 				time.Sleep(time.Hour)
+				s.master.Observe(semisync.Status{RunID: "a", HadReplica: true})
 				s.testify(0, 3, longAgo)
 				tt.event(s)
 				s.wantCutOff(t, tt.cutOff)
 				if got := s.master.Awaited(); got != tt.awaited {
 					t.Errorf("changes wait for %d replicas, want %d", got, tt.awaited)
+				}
+				if behind := s.master.Behind(); behind < 0 {
+					t.Errorf("%d replicas are behind", behind)
 				}
 			})
 		})
