@@ -35,14 +35,17 @@ func (s *Store) inquire() {
 	}
 }
 
-// runInquiry reads the master's INFO on an open connection, because a new one needs a Sentinel. It
-// then queries the Sentinels. The periodic check reports errors.
+// runInquiry queries the Sentinels, and reads the master's INFO through the store's own client.
+// Neither waits for the other, because that client's Sentinel may hang. The periodic check reports
+// errors.
 func (s *Store) runInquiry(ctx context.Context) {
 	master := s.client().(*redis.Client)
-	infoCtx, cancel := s.timeout.Apply(ctx)
-	defer cancel()
-	info, _ := queryInfo(infoCtx, master) // observeLink ignores the zero value
-	s.observeLink(master, info)
+	go func() {
+		ctx, cancel := s.timeout.Apply(ctx)
+		defer cancel()
+		info, _ := queryInfo(ctx, master) // observeLink ignores the zero value
+		s.observeLink(master, info)
+	}()
 
 	state := s.stateOf(master)
 	s.sentinels.queryAll(ctx, state.replicas.SentinelAddresses(), func(t semisync.Testimony) {

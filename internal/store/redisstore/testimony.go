@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"idemproxy/internal/store/semisync"
 )
@@ -57,6 +58,9 @@ func (g *sentinelGroup) query(ctx context.Context, address string) (semisync.Tes
 	defer conn.Close()
 	sentinel := redis.NewSentinelClient(&redis.Options{
 		Addr: address, Protocol: 2, ContextTimeoutEnabled: true, MaxRetries: -1, DisableIdentity: true,
+		// otherwise, go-redis would resolve the address again, without a deadline of ours
+		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
+
 		Dialer: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 	})
 	defer sentinel.Close()
