@@ -7,7 +7,6 @@ To adapt it, change the settings below, search(), and SEARCHES at the end of thi
 
 - If the request calls a payment provider, add a search of the provider to SEARCHES. A crash rolls
   back your transaction, but not the charge. Authorized and pending payments count as charges.
-  To search a CSV export instead of an API, use exported().
 - Each search must see every client's payments, and each reference must identify one operation
   across all clients. An order number doesn't do that for partial refunds.
 - If several operations share one path, set ROUTE to a route that guards only the operation that
@@ -16,8 +15,7 @@ To adapt it, change the settings below, search(), and SEARCHES at the end of thi
   tell a payment from a refund, so check by hand.
 - Matches of error_if stay blank unless you add their cause to SELECTED. Do that only after you
   have limited failed.csv to an outage, or the import releases the keys of old declines.
-
-For another endpoint, import your answers first. Then repeat all three steps with its search.
+- For another endpoint, import your answers first. Then repeat all three steps with its search.
 """
 
 from __future__ import annotations
@@ -58,19 +56,13 @@ def search(reference: str) -> list[str]:
 
 
 def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[str], list[str]]:
-    """Returns a search of a CSV file, whose references are in column.
-
-    The search finds a reference if it has exactly one row, whose status column has a value in paid.
-    It returns nothing only if no row has the reference, even in another spelling.
-    """
+    """Returns a search of a CSV file. It finds a reference that column has exactly once, in a row whose status is in paid."""
     if not PERIOD:
         sys.exit(f"Set PERIOD to the times of EARLIER and KNOWN, because {file} proves nothing about other times.")
 
     results: dict[str, list[str]] = {}
-    phrases: list[tuple[str, int]] = []  # the words of a cell from each word on, and its line
     rows, _, above = read(file, [column, status])
-    for line, text in enumerate(map(words, above), 1):  # a title, or a merged export with other columns
-        phrases += [(text[space.start():space.start() + 1024], line) for space in re.finditer(" (?=.)", text)]
+    texts = list(enumerate(map(words, above), 1))  # a title, or a merged export with other columns
     for line, row in rows.items():
         reference, state = row[column].strip(), row[status].strip()
         if re.fullmatch(r"|#\S+[!?]|##+|Err:\d+", reference):  # empty, or a spreadsheet's error
@@ -79,12 +71,12 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
         results.setdefault(reference, []).append(reference if is_paid else f"line {line} of {file} has the status {state!r}")
 
         # After a stray quote, a cell with line breaks can hold the rows that follow.
-        for phrase in map(words, {reference, re.sub(r"(?<=\d)\W(?=\d{3}\b)", "", reference), *(cell for cell in row.values() if "\n" in cell)}):
-            phrases += [(phrase[space.start():space.start() + 1024], line) for space in re.finditer(" (?=.)", phrase)]
-    phrases.sort()
+        texts += [(line, words(text)) for text in {reference, re.sub(r"(?<=\d)\W(?=\d{3}\b)", "", reference), *(cell for cell in row.values() if "\n" in cell)}]
+    phrases = sorted((text[space.start():space.start() + 1024], line) for line, text in texts for space in re.finditer(" (?=.)", text))
     values = index_numbers(list(results))
-    dates = {re.sub(r"\d", "0", cell) for cell in results if DATE_OUTPUT.match(cell)}  # their formats; a conversion changes the format
-    parts = {frozenset(words(cell).split()) for cell in results if DATE_OUTPUT.match(cell)}  # or swaps the day and the month
+    dates = {re.sub(r"\d", "0", cell) for cell in results if DATE_OUTPUT.fullmatch(cell)}  # their formats; a conversion changes the format
+    parts = {frozenset(words(cell).split()) for cell in results if dates and DATE_OUTPUT.fullmatch(cell)}  # or swaps the day and the month
+    parts |= {int(match[1] or match[2]) for cell in results if (match := DATE_NUMBER.fullmatch(cell))}
 
     def find(reference: str) -> list[str]:
         if reference in results:
@@ -92,7 +84,7 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
         i = bisect.bisect_left(phrases, (words(reference), 0))
         if i < len(phrases) and phrases[i][0].startswith(words(reference)):
             return [f"line {phrases[i][1]} of {file} may have it in another spelling"]
-        if DATE_INPUT.fullmatch(reference) and (dates - {re.sub(r"\d", "0", reference)} or frozenset(words(reference).split()) in parts):
+        if DATE_INPUT.fullmatch(reference) and (dates - {re.sub(r"\d", "0", reference)} or parts & date_values(reference)):
             return [f"a spreadsheet may have turned it into a date in {file}"]
         cells = [kept.get(float(Context(digits, rounding, traps=[]).plus(value)))
                  for value in numbers(reference) for digits, kept in values.items() for rounding in (ROUND_DOWN, ROUND_UP)]
@@ -103,9 +95,20 @@ def exported(file: str, column: str, status: str, paid: list[str]) -> Callable[[
 
 
 # The references that a spreadsheet may take for a date or a time, and the cells that it may then write, in any language.
-DATE_PART = r"(\d{1,4}(?!\d)|(jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])[a-z]{0,6})[-/.: t]*"
-DATE_INPUT = re.compile(r"(?=.*([a-z]{3}|\b\d\d?\b))(?![^:]*\d{3}[^\d:][^:]*\d{3})(" + DATE_PART + "){2,7}([ap]m|z)?", re.IGNORECASE)
-DATE_OUTPUT = re.compile(r"\d{5,7}([.,]\d+)?$|(?!\d+([-/]\d+|\.\d\d?)?$).*\b\d\d?\b", re.ASCII)
+DATE_INPUT = re.compile(r"(?i)(?=.*([a-z]{2}|:|\b(0?[1-9]|1[0-2])\b))(?![^:]*\d{3}[^\d:][^:]*\d{3})(?!(\d\d?[-/. ]+)?(\d{3}|(0\d|1[0-8])\d\d)([-/. ]+\d\d?)?$)"
+                        r"((\d{1,4}(?!\d)|(?<=[\d ])[ap]m|(jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])[a-z]{0,6})[-/.: t]*){2,7}z?")
+MONTH = r"[^\W\d_][^\W\d_A-Z]{2,8}\.?"
+DATE_OUTPUT = re.compile(rf"(\d\d?|\d{{4}})[-/. ]+(\d\d?|{MONTH})[-/. ]+(\d\d?|\d{{4}})\.?( .*)?|\d\d?[-/. ]+{MONTH}"
+                         r"|.* \d\d?, \d{4}|\d+ ?[年月년월].*|[^a-z]*\d:\d\d\b.*|0[.,]\d+|\d{1,3}[.,]\d{5,}")
+DATE_NUMBER = re.compile(rf"(\d{{5,7}})(?:[.,]\d+)?|{MONTH}[-/. ]+(\d\d)")  # a count of days, or a month and year; compared by value
+
+
+def date_values(reference: str) -> set[int | frozenset[str]]:
+    """Returns the reference's words, its possible years, and the day counts of the dates that have all of its numbers."""
+    parts = {int(n) for n in re.findall(r"\d+", re.sub(r"(?i)\d+(:| ?[ap]m).*", "", reference))}
+    years = {datetime.now().year, datetime.now().year - 1, *(n if n >= 100 else start + (n - start) % 100 for n in parts for start in (1930, 1950))}
+    dates = [(y, m, d) for y in years for m in range(1, 13) for d in {1, *parts} if d <= 31 and parts <= {y, y % 100, m, d}]
+    return {frozenset(words(reference).split()), *(n % 100 for n in parts), *((datetime(y, m, 1) - datetime(1899, 12, 31)).days + d for y, m, d in dates)}
 
 
 def words(text: str) -> str:
@@ -124,10 +127,10 @@ def numbers(text: str) -> list[Decimal]:
 
 def index_numbers(cells: list[str]) -> dict[int, dict[float, str]]:
     """Returns the cells that a spreadsheet may have written, by their number of significant digits and their value."""
-    # It leaves only zeros after the 15th digit, and its exponents have a sign.
-    suspects = [cell for cell in cells if not re.search(r"^[1-9][0-9]{14}0*[1-9][0-9]*$|[eE]\d", cell)]
-    values: dict[int, dict[float, str]] = {}
-    for cell, value in ((cell, value) for cell in suspects for value in numbers(cell)):
+    # It leaves only zeros after the 15th digit, and its exponents have a sign. Other letters and hyphens make a cell text.
+    suspects = [cell for cell in cells if not re.search(r"^[1-9][0-9]{14}0*[1-9][0-9]*$|[eE]\d|[a-df-zA-DF-Z]|\d-\d", cell)]
+    values = {10: {float(cell): cell for cell in suspects if len(cell) <= 10 and cell.isdecimal()}}  # a fast path for the common case
+    for cell, value in ((cell, value) for cell in suspects if len(cell) > 10 or not cell.isdecimal() for value in numbers(cell)):
         digits = min(15, max(len(value.as_tuple().digits), 1 if "e" in cell.lower() else 10))  # Excel shows as few as 10
         values.setdefault(digits, {})[float(f"{value:.{digits - 1}e}")] = cell
     return values
@@ -217,16 +220,15 @@ def main() -> None:
     sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack a reference's characters
     prove_searches()
     rows, columns, _ = read("failed.csv", ["since", "state", "cause", "route", "method", "path", "reference", "reference_inexact", "outcome"])
-    all_rows, _, _ = read("all.csv", ["key_hash", "reference"])
-    uses = Counter(row["reference"] for row in all_rows.values())
+    uses = Counter(row["reference"] for row in read("all.csv", ["key_hash", "reference"])[0].values())
     for row in rows.values():
         row["outcome"], reason = check(row, uses)
         print(row["reference"], row["cause"], row["outcome"] or "left blank: " + reason)
 
     with open("checked.csv", "w", newline="", encoding="utf-8") as checked:
         csv.writer(checked).writerows([columns, *(map(row.get, columns) for row in rows.values())])
-    if len(all_rows) > len(rows):
-        print(len(all_rows) - len(rows), "unresolved or declined keys are not in failed.csv. Export them when they are old enough.")
+    if (others := sum(uses.values()) - len(rows)) > 0:
+        print(others, "unresolved or declined keys are not in failed.csv. Export them when they are old enough.")
 
 
 # One function for each system that the request changes, such as your service and its payment provider.
@@ -234,5 +236,4 @@ def main() -> None:
 # export, add exported("provider.csv", column="order", status="status", paid=["succeeded"]).
 SEARCHES = [search]
 
-if __name__ == "__main__":
-    main()
+main()

@@ -35,14 +35,14 @@ export function parseList(text) {
 // isRow reports whether an item has the separators of a table's row or of a JSON value.
 export const isRow = ({ value }) => /[,;|\t{}]/.test(value);
 
-const month = "(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)";
+const month = "([Jj]an|[Ff]eb|[Mm]ar|[Aa]pr|[Mm]ay|[Jj]u[nl]|[Aa]ug|[Ss]ep|[Oo]ct|[Nn]ov|[Dd]ec)"; // never in capitals
 const utf8Tail = "[\u0080-\u00bf\u2013-\u203aŒœŠšŸŽžƒˆ˜€™]"; // a continuation byte, read as Windows-1252
 
 // The traces of a conversion that can't be undone reliably, and how to describe each.
 const damages = [
   [/\\|&(#x?[\da-f]+|[a-z]+);/i, "has an escape sequence"],
   [new RegExp(`\ufffd|[ÂÃÄÅÎÐÑØÙ]${utf8Tail}|[à-ï]${utf8Tail}{2}`), "seems to have been read in the wrong character encoding"],
-  [new RegExp(`^(\\d([.,]\\d+)?e\\+\\d+|\\d\\d?-${month}|${month}-\\d\\d)$`, "i"), "seems to have been turned into a number or a date by a spreadsheet"],
+  [new RegExp(`^(\\d([.,]\\d+)?[eE]\\+\\d+|\\d\\d?-${month}|${month}-\\d\\d)$`), "seems to have been turned into a number or a date by a spreadsheet"],
   [/^(#\S+[!?]|##+|Err:\d+)$/, "is a spreadsheet's error in place of a reference"],
 ];
 

@@ -46,7 +46,6 @@ export function newSearch(input) {
   const { isArray, items } = parseList(input);
   const { contains, isCutFrom } = valueMatchers(text, isArray);
   const itemsWith = indexWords(items);
-  const conversionOf = indexConversions(items);
   const damaged = items.filter(damageOf);
   const spellings = new Set([text, ...items.flatMap(({ written, value }) => [written, value])]);
   const folded = new Set(spellings.values().map(fold));
@@ -55,6 +54,7 @@ export function newSearch(input) {
   let wasContained = false;
   const matched = new Set(); // folded spellings
   const matchedExactly = new Set();
+  const conversionOf = indexConversions(items, ({ value }) => matchedExactly.has(value));
 
   // A reference can end in a quote or a comma, so an item keeps them if that matches a key.
   const valueOf = ({ written, value }) => (matched.has(fold(written)) ? written : value);

@@ -2,6 +2,7 @@ package page
 
 import (
 	"fmt"
+	"maps"
 	"math/big"
 	"os"
 	"os/exec"
@@ -210,6 +211,70 @@ func TestListReleasesNoDamagedReference(t *testing.T) {
 	o.confirm()
 	o.waitText("#resolved", fmt.Sprintf("Released %d key", len(missing)))
 	o.wantOneChargeEach()
+}
+
+func TestListWithDatesIsRejected(t *testing.T) {
+	t.Parallel()
+	var references []string
+	for _, row := range spreadsheet.Dates {
+		references = append(references, row.Reference)
+	}
+	b := openWithReferences(t, references...)
+	for i, row := range spreadsheet.Dates {
+		for _, form := range row.Forms {
+			if got := b.searchOneKey(i, form+"\nother"); got != "rejected" {
+				t.Errorf("%q as %q: got %s, want rejected", row.Reference, form, got)
+			}
+		}
+	}
+}
+
+func TestListOfUnrelatedReferencesIsRead(t *testing.T) {
+	t.Parallel()
+	references := slices.Sorted(maps.Keys(spreadsheet.Unrelated))
+	b := openWithReferences(t, references...)
+	for i, reference := range references {
+		for _, other := range spreadsheet.Unrelated[reference] {
+			if got := b.searchOneKey(i, other); got != "missing" {
+				t.Errorf("%q in the list %q: got %s, want missing", reference, other, got)
+			}
+		}
+	}
+}
+
+// A line in a date's format is another key's reference, unless it has the same numbers.
+func TestListOfDateLikeReferences(t *testing.T) {
+	t.Parallel()
+	paid := []string{"JAN-99", "2027-01-09", "48213"}
+	o := openOutage(t, paid, []string{"JAN-101", "1002-1", "2027-1-8"})
+	o.pasteLines(paid)
+	o.waitText("#match-note", "Found 3 of 3.")
+	o.resolveByList(paid...)
+	o.wantOneChargeEach()
+
+	b := openWithReferences(t, "2027-1-8", "2027-01-08")
+	b.paste("#search", "2027-01-08\nother")
+	b.waitText("#list-error", "may be what a spreadsheet has made of “2027-1-8”")
+
+	b = openWithReferences(t, "2027-1", "inv-27")
+	b.paste("#search", "ene-27\ninv-27")
+	b.waitText("#list-error", "Line 1, “ene-27”, may be what a spreadsheet has made of “2027-1”")
+}
+
+// A line in a spreadsheet's notation shows that the list is damaged, unless a key has it.
+func TestSpreadsheetNotationIsRejected(t *testing.T) {
+	t.Parallel()
+	b := openWithReferences(t, "inv-1", "5e+3")
+	for _, line := range []string{"1.23457E+19", "1,2e+11", "1E+020", "Jan-27", "9-Oct"} {
+		b.paste("#search", "inv-1\n"+line)
+		want := "Line 2, “" + line + "”, seems to have been turned into a number or a date by a spreadsheet"
+		if got := b.text("#list-error"); !strings.Contains(got, want) || b.offersSelectAll() {
+			t.Errorf("got %q, want %q and no checkbox for all keys", got, want)
+		}
+	}
+
+	b.paste("#search", "inv-1\n5e+3")
+	b.waitText("#match-note", "Found 2 of 2.")
 }
 
 func TestDamagedListChargesEachOrderOnce(t *testing.T) {

@@ -45,7 +45,7 @@ func (o *outage) answers() []string {
 // Each form has an export of its own, so that the script can't notice the damage in another row.
 func TestScriptReleasesNoDamagedReference(t *testing.T) {
 	t.Parallel()
-	table := spreadsheet.Table()
+	table := slices.Concat(spreadsheet.Table(), spreadsheet.Dates)
 	var references []string
 	for _, row := range table {
 		references = append(references, row.Reference)
@@ -76,6 +76,19 @@ func TestScriptReleasesNoDamagedReference(t *testing.T) {
 
 	o.write("checked.csv", strings.Join(imported, ""))
 	o.wantOneChargeEach()
+}
+
+func TestScriptReadsUnrelatedReferences(t *testing.T) {
+	t.Parallel()
+	for reference, others := range spreadsheet.Unrelated {
+		t.Run(reference, func(t *testing.T) {
+			t.Parallel()
+			o := newOutage(t, others[:1], []string{reference})
+			o.write("provider.csv", exportOf(append([]string{"first", "last"}, others...)...))
+			o.check(documentedExport(t), namedSuccesses...)
+			o.wantOneChargeEach()
+		})
+	}
 }
 
 func TestScriptReadsSimilarNumbers(t *testing.T) {

@@ -35,6 +35,30 @@ func Table() []Row {
 	return rows
 }
 
+// Dates has more forms of dates and times: those of Excel in several languages, and those of a cell
+// that has lost its format. They follow the known formats, and no spreadsheet has saved them.
+var Dates = []Row{
+	{"2027-1", []string{"Jan-27", "Jan 27", "janv.-27", "ene-27", "янв.27", "2027年1月", "1/1/2027", "46388"}},
+	{"4711-1", []string{"Jan-11", "1026698"}},
+	{"9/10", []string{"10-Sep", "09. Okt", "9月10日"}},
+	{"MAR2", []string{"2-Mar", "Mrz 02", "37316"}},
+	{"31.12.45", []string{"31-Dec-45", "December 31, 1945", "1945. 12. 31.", "16802", "53327"}},
+	{"02/01/2027", []string{"01/02/2027", "46389", "46419"}},
+	{"2027-01-09 18:00", []string{"1/9/2027 18:00", "46396.75", "46396,75"}},
+	{"26:70", []string{"1.131944444"}},
+	{"9:00", []string{"9:00:00 AM", "0.375"}},
+}
+
+// Unrelated has references that resemble dates, each with other references that no spreadsheet can
+// have made of it.
+var Unrelated = map[string][]string{
+	"1002-1":  {"10003", "48213", "inv-7", "inv-02", "JAN-99", "2027-01-09", "12:30"},
+	"2027-45": {"10003", "inv-27", "2027-01-09"},
+	"JAN-101": {"10003", "48213", "inv-7", "JAN-99", "JAN-01"},
+	"JAN-5":   {"10003", "48213", "inv-7", "inv-12"},
+	"2027-1":  {"10003", "48213", "1000001", "inv-7", "inv-28", "INV-27", "INV/2027/5", "2027-10"},
+}
+
 // A Series is a format for consecutive references, such as those of a shop's orders.
 type Series string
 
