@@ -35,19 +35,20 @@ func (s *Store) inquire() {
 	}
 }
 
-// runInquiry queries the Sentinels, and reads the master's INFO through the store's own client.
-// Neither waits for the other, because that client's Sentinel may hang. The periodic check reports
-// errors.
+// runInquiry queries the Sentinels. It reads the master's INFO in the background, because a new
+// connection to the master may wait for a Sentinel that hangs. The periodic check reports errors.
 func (s *Store) runInquiry(ctx context.Context) {
 	master := s.client().(*redis.Client)
-	go func() {
-		ctx, cancel := s.timeout.Apply(ctx)
-		defer cancel()
-		info, _ := queryInfo(ctx, master) // observeLink ignores the zero value
-		s.observeLink(master, info)
-	}()
-
 	state := s.stateOf(master)
+	if !state.replicas.Stalled() { // otherwise, execWait reads it
+		go func() {
+			ctx, cancel := s.timeout.Apply(ctx)
+			defer cancel()
+			info, _ := queryInfo(ctx, master) // observeLink ignores the zero value
+			s.observeLink(master, info)
+		}()
+	}
+
 	s.sentinels.queryAll(ctx, state.replicas.SentinelAddresses(), func(t semisync.Testimony) {
 		// The client's own Sentinel may be cut off too, and then announces no failover.
 		if isReplaced := state.replicas.Hear(t); isReplaced {
@@ -58,8 +59,8 @@ func (s *Store) runInquiry(ctx context.Context) {
 
 // execWait sends a pipeline that ends with WAIT. Each of its commands gets its own error.
 //
-// During a stall, such pipelines can occupy every open connection, and leave none for an inquiry.
-// They then carry INFO too, so that no replica is given up before its silence has been noticed.
+// During a stall, such pipelines can occupy every open connection, and a new one needs a Sentinel.
+// They therefore carry the INFO that shows whether a replica is silent before it is given up.
 func (s *Store) execWait(ctx context.Context, master *redis.Client, pipe redis.Pipeliner) {
 	if s.sentinels != nil && s.stateOf(master).replicas.Stalled() {
 		info := pipe.Info(ctx)

@@ -198,7 +198,13 @@ func TestLostReplicasRejectNothing(t *testing.T) {
 			if tt.prepare != nil {
 				tt.prepare(d)
 			}
-			s := d.startShop(d.store())
+			// If the Sentinel in use dies, a payment that needs a new connection can time out. The
+			// first one survives, and lists the others.
+			var addresses []string
+			if tt.sentinels > 0 {
+				addresses = append(addresses, d.monitors[0].public)
+			}
+			s := d.startShop(d.store(addresses...))
 			tt.disrupt(d)
 			s.payThrough(func() { s.awaitReplicasBehind(t, float64(tt.replicas)) })
 			s.pay(0)
