@@ -40,7 +40,7 @@ func (s *Store) inquire() {
 func (s *Store) runInquiry(ctx context.Context) {
 	master := s.client().(*redis.Client)
 	state := s.stateOf(master)
-	if !state.replicas.Stalled() { // otherwise, execWait reads it
+	if !state.replicas.Stalled() { // otherwise, the waiting changes read it; see execWait
 		go func() {
 			ctx, cancel := s.timeout.Apply(ctx)
 			defer cancel()

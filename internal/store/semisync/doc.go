@@ -11,7 +11,7 @@
 //	promoted                           the same, for up to SwitchTime
 //	behind for longer, or gone         goes ahead without the replica, until that has caught up
 //	silent for longer than Patience    the same if half of the Sentinels hear from the master, or
-//	                                   if they never could; otherwise, fails immediately
+//	                                   if they can't vouch at all; otherwise, fails immediately
 //
 // The package does no I/O. A store describes each write as a [Change], and passes it to [Await].
 // For the last row, it also calls [Master.CutOff].

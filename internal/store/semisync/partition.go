@@ -58,7 +58,7 @@ func (m *Master) awaitsSentinels() bool {
 	return time.Since(m.stall.began) < Patience && m.partition.isUnexplained(m.stall.began)
 }
 
-// suspect begins a doubt if the silence is unexplained. Changes no longer wait for those replicas.
+// suspect begins a doubt if the silence of replicas that have been given up is unexplained.
 func (p *partition) suspect(since time.Time, awaited int) {
 	if !p.doubt.active() && p.isUnexplained(since) {
 		p.doubt = doubt{since: since, online: p.link.Online, awaited: awaited}
@@ -77,21 +77,19 @@ func (m *Master) CutOff() bool {
 func (m *Master) ObserveLink(l Link) {
 	defer m.update()()
 	p := &m.partition
-	previous := p.link
-	p.link = l
-	if l.RunID != previous.RunID || previous.Online == 0 {
+	if l.RunID != p.link.RunID {
+		*p = partition{witnesses: p.witnesses, askedAt: p.askedAt}
+	}
+	if p.link.Online == 0 {
 		p.linkedAt = time.Now()
 	}
-	if !l.isAllSilent() || l.RunID != previous.RunID {
+	p.link = l
+	p.allSilentSince = cmp.Or(p.allSilentSince, time.Now())
+	if !l.isAllSilent() {
 		p.allSilentSince = time.Time{}
-	}
-	if l.isAllSilent() {
-		p.allSilentSince = cmp.Or(p.allSilentSince, time.Now())
 	}
 
 	switch {
-	case l.RunID != previous.RunID:
-		p.doubt = doubt{}
 	case p.doubt.active() && l.Online-l.Silent >= p.doubt.online:
 		m.endDoubt()
 	case m.awaited == 0 && l.isAllSilent() && time.Since(p.allSilentSince) >= Patience:
