@@ -69,7 +69,7 @@ func New(version string, labels Labels) *Metrics {
 		unacknowledgedLoss: f.gauge("store_data_loss_unacknowledged",
 			"Whether the shared store has lost data and no operator has acknowledged the loss (1) or not (0)."),
 		ReplicasBehind: f.gauge("store_replicas_behind",
-			"Redis replicas that are down or slow. The proxy no longer waits for them, unless wait_replicas requires them."),
+			"Redis replicas that are down or slow. With wait_replicas, it is the shortfall from that number."),
 		KeySettingsMismatches: f.gauge("key_settings_mismatches",
 			"Routes whose key settings changed without a new version while keys stored under the old settings may still be alive."),
 		FileReloadFailures: f.counter("file_reload_failures_total",
