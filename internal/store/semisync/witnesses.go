@@ -12,7 +12,7 @@ import (
 // others lack the majority that a failover needs.
 
 const (
-	// trustTime is how recently the Sentinels must have vouched for the master when a silence begins.
+	// trustTime is how recently before a silence the Sentinels must have vouched for the master.
 	// Otherwise, an ACL, a firewall, or a fault of their own prevents it, and they aren't awaited.
 	trustTime = 2 * time.Minute
 	// meetTime is how long a Sentinel needs to find the others after its start or a reset. They
