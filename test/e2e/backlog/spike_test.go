@@ -36,8 +36,8 @@ func startSpike(t *testing.T, c harness.Config, overflow harness.Handler) *spike
 	}
 
 	// Two rejections set the limit, and a third makes it hold for 2 s. After a fourth, it holds for
-	// 8 s, and is then given up because the gate lets nothing through. The queue must be full before
-	// that time begins, so the payments are counted here instead of in slow scrapes of the metrics.
+	// 8 s, and is then given up because the gate lets nothing through. The queue must be full
+	// early, so the payments are counted here instead of in slow scrapes of the metrics.
 	harness.Eventually(t, "a confirmed limit", func() bool {
 		queued := len(s.payments) - answered(s.payments) - capacity
 		missing := 1 - queued

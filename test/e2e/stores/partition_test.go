@@ -94,7 +94,7 @@ func TestPartitionRepeatsNothing(t *testing.T) {
 		"one replica stays with the master": {topology{replicas: 2, sentinels: 3}, allSentinels, func(d *deployment) {
 			d.separate(d.servers[0].host, d.servers[1].host, d.monitors[0].host, clientHost)
 		}},
-		// A new connection to the master needs a Sentinel, so the waits for the replica fill the pool.
+		// A new connection to the master needs a Sentinel, so the waits can fill the pool.
 		"no Sentinel stays with the master": {topology{replicas: 1, sentinels: 3}, allSentinels, func(d *deployment) {
 			d.separate(d.servers[0].host, clientHost)
 		}},
