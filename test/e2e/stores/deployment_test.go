@@ -28,6 +28,8 @@ type deployment struct {
 	monitors []*node // the Sentinels
 	common   string  // lines of each server's configuration
 	settings []string
+
+	forbidsQueries bool
 }
 
 // sentinelPermissions is what stores.md asks for, besides what any client of Sentinel needs.
@@ -138,6 +140,7 @@ func (d *deployment) replaceSentinels() {
 
 // forbidQueries takes one of the proxy's permissions away.
 func (d *deployment) forbidQueries() {
+	d.forbidsQueries = true
 	for _, w := range d.monitors {
 		args := []any{"acl", "setuser", "app"}
 		for rule := range strings.FieldsSeq(strings.TrimSuffix(sentinelPermissions, "+sentinel|myid")) {

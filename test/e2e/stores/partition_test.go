@@ -34,6 +34,9 @@ func (d *deployment) startShop(store harness.Store) *shop {
 // its own, but so does the search for the master, so one connection proves nothing.
 func (d *deployment) awaitInquiries() {
 	d.t.Helper()
+	if d.forbidsQueries {
+		return
+	}
 	for _, w := range d.monitors {
 		w.visits.Store(0)
 	}
