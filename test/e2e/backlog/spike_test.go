@@ -11,6 +11,8 @@ import (
 
 const learnedLimit = "idemproxy_upstream_learned_limit"
 
+// These tests don't run beside others, because only a rejection within 250 ms teaches a limit.
+
 // A spike is a full service, and the payments that have been sent to its proxy.
 type spike struct {
 	*service
@@ -65,7 +67,6 @@ func (s *spike) unsent() (unsent []payment) {
 }
 
 func TestSpikeTeachesLimit(t *testing.T) {
-	t.Parallel()
 	for name, overflow := range map[string]harness.Handler{
 		"502": harness.Text(502, "full"), "503": harness.Text(503, "full"), "broken connection": harness.DropConnection(),
 	} {
@@ -88,7 +89,6 @@ func TestSpikeTeachesLimit(t *testing.T) {
 }
 
 func TestCrashDuringSpikeBlocksNoWaitingKey(t *testing.T) {
-	t.Parallel()
 	s := startSpike(t, harness.Config{Store: harness.RedisStore(t)}, harness.Text(503, "full"))
 	s.Kill()
 	s.up.SetHandler(harness.Created)
