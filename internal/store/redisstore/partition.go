@@ -35,8 +35,9 @@ func (s *Store) inquire() {
 	}
 }
 
-// runInquiry queries the Sentinels. It reads the master's INFO in the background, because a new
-// connection to the master may wait for a Sentinel that hangs. The periodic check reports errors.
+// runInquiry queries the Sentinels, and reads the master's INFO in the background. INFO may need a
+// new connection, which an unresponsive Sentinel can delay. runInquiry ignores errors, because the
+// periodic check reports them.
 func (s *Store) runInquiry(ctx context.Context) {
 	master := s.client().(*redis.Client)
 	state := s.stateOf(master)

@@ -58,7 +58,7 @@ func (g *sentinelGroup) query(ctx context.Context, address string) (semisync.Tes
 	defer conn.Close()
 	sentinel := redis.NewSentinelClient(&redis.Options{
 		Addr: address, Protocol: 2, ContextTimeoutEnabled: true, MaxRetries: -1, DisableIdentity: true,
-		// otherwise, go-redis would resolve the address again, without a deadline of ours
+		// otherwise, go-redis makes a second DNS lookup, which ignores ctx
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 
 		Dialer: func(context.Context, string, string) (net.Conn, error) { return conn, nil },

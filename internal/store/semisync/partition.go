@@ -58,7 +58,8 @@ func (m *Master) awaitsSentinels() bool {
 	return time.Since(m.stall.began) < Patience && m.partition.isUnexplained(m.stall.began)
 }
 
-// suspect begins a doubt if the silence of replicas that have been given up is unexplained.
+// suspect marks the master as cut off if its replicas are silent, and too few Sentinels have heard
+// from it since the given time. The caller no longer waits for those replicas.
 func (p *partition) suspect(since time.Time, awaited int) {
 	if !p.doubt.active() && p.isUnexplained(since) {
 		p.doubt = doubt{since: since, online: p.link.Online, awaited: awaited}

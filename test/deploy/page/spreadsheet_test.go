@@ -242,7 +242,8 @@ func TestListOfUnrelatedReferencesIsRead(t *testing.T) {
 	}
 }
 
-// A line in a date's format is another key's reference, unless it has the same numbers.
+// If the line 2027-01-08 matches one key exactly, the page doesn't take it for another key's
+// damaged reference, unless that reference has the same numbers, as 2027-1-8 does.
 func TestListOfDateLikeReferences(t *testing.T) {
 	t.Parallel()
 	paid := []string{"JAN-99", "2027-01-09", "48213"}
@@ -261,7 +262,8 @@ func TestListOfDateLikeReferences(t *testing.T) {
 	b.waitText("#list-error", "Line 1, “ene-27”, may be what a spreadsheet has made of “2027-1”")
 }
 
-// A line in a spreadsheet's notation shows that the list is damaged, unless a key has it.
+// The page rejects a list that has a line such as Jan-27 or 1E+15, because a spreadsheet has
+// probably changed it. A line that matches a key's reference is accepted.
 func TestSpreadsheetNotationIsRejected(t *testing.T) {
 	t.Parallel()
 	b := openWithReferences(t, "inv-1", "5e+3")

@@ -29,9 +29,9 @@ func (d *deployment) startShop(store harness.Store) *shop {
 	return s
 }
 
-// awaitInquiries waits until the proxy has heard from each Sentinel that it reaches. A partition
-// before that is like one that began before the instance's start. Each query has a connection of
-// its own, but so does the search for the master, so one connection proves nothing.
+// awaitInquiries waits until the proxy has queried each reachable Sentinel, because it has no
+// protection from a partition before then. Each query uses a new connection. go-redis also connects
+// when it looks up the master, so this function waits for several connections.
 func (d *deployment) awaitInquiries() {
 	d.t.Helper()
 	if d.forbidsQueries {
@@ -97,7 +97,7 @@ func TestPartitionRepeatsNothing(t *testing.T) {
 		"one replica stays with the master": {topology{replicas: 2, sentinels: 3}, allSentinels, func(d *deployment) {
 			d.separate(d.servers[0].host, d.servers[1].host, d.monitors[0].host, clientHost)
 		}},
-		// A new connection to the master needs a Sentinel, so the waits can fill the pool.
+		// Without a Sentinel, the proxy can't open a connection, and WAIT can occupy all open ones.
 		"no Sentinel stays with the master": {topology{replicas: 1, sentinels: 3}, allSentinels, func(d *deployment) {
 			d.separate(d.servers[0].host, clientHost)
 		}},

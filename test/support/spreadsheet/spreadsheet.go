@@ -36,7 +36,8 @@ func Table() []Row {
 }
 
 // Dates has more forms of dates and times: those of Excel in several languages, and those of a cell
-// that has lost its format. They follow the known formats, and no spreadsheet has saved them.
+// that has lost its format. These rows were written from the known formats, not exported from a
+// real spreadsheet.
 var Dates = []Row{
 	{"2027-1", []string{"Jan-27", "Jan 27", "janv.-27", "ene-27", "янв.27", "2027年1月", "1/1/2027", "46388"}},
 	{"4711-1", []string{"Jan-11", "1026698"}},
