@@ -16,11 +16,13 @@ import (
 // full.
 type lossyListener struct {
 	net.Listener
-	stall atomic.Pointer[harness.Gate]
+	stall    atomic.Pointer[harness.Gate]
+	accepted atomic.Int64
 }
 
 func (l *lossyListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
+	l.accepted.Add(1)
 	if g := l.stall.Swap(nil); g != nil {
 		g.Wait()
 	}
@@ -60,6 +62,16 @@ func (l *lossyListener) resizeQueue(t *testing.T, size int) {
 	}
 }
 
+// connections returns at least the number of connections that have been established. Some may still
+// be in the accept queue, so it first sends a request behind them.
+func (l *lossyListener) connections(t *testing.T) int {
+	t.Helper()
+	if _, err := harness.RoundTrip(l.Addr().String(), harness.Request{Method: http.MethodGet, Target: "/health"}); err != nil {
+		t.Fatal(err)
+	}
+	return int(l.accepted.Load())
+}
+
 // A machine reboots, and its gateway starts before its service. The keys that connect before the
 // first probe has failed are lost. They are usually one or two, but a busy machine delays the
 // probe, so the test counts them.
@@ -69,14 +81,14 @@ func TestGatewayErrorsAfterDroppedPackets(t *testing.T) {
 	l := &lossyListener{Listener: harness.Listen(t)}
 	s := serveShop(t, l, l.Addr().String(), harness.Patient)
 	stop := l.dropPackets(t)
+	before := int(l.accepted.Load())
 	// spreads the retransmissions, which follow whole seconds later
 	payments := paySteadily(s.Proxy, keys, 107*time.Millisecond)
 	s.AwaitInFlight(t, keys)
 	s.failure.Store(http.StatusBadGateway)
 	stop()
 	s.AwaitLog(t, "upstream is down")
-	const onTheirWay = keys / 4
-	sentBefore := len(s.up.Requests())
+	connectedEarly := l.connections(t) - before
 	s.repair(t, payments)
-	s.wantLostAtMost(t, sentBefore+onTheirWay, payments)
+	s.wantLostAtMost(t, connectedEarly, payments)
 }
