@@ -18,6 +18,15 @@ const (
 	hiccup = time.Second
 )
 
+const (
+	// voteTime is how long a Sentinel's word counts. It is shorter than Patience, because a replica
+	// may have been behind just before a partition began.
+	voteTime = Patience - 500*time.Millisecond
+	// settleTime is how long a stall goes on after a late explanation. A partition may have healed
+	// in the middle of a failover, and the store then needs this time to find the promoted replica.
+	settleTime = Patience / 2
+)
+
 // A Link is what the master that gets the store's writes reports about its replicas.
 type Link struct {
 	RunID  string
@@ -34,6 +43,7 @@ type partition struct {
 	allSilentSince time.Time // zero unless link shows only silent replicas
 	witnesses      witnesses
 	askedAt        time.Time
+	unexplainedAt  time.Time // when a change last waited during an unexplained silence
 	doubt          doubt
 }
 
@@ -52,10 +62,20 @@ func (p *partition) isUnexplained(since time.Time) bool {
 	return p.link.Silent > 0 && p.witnesses.canVouch(since) && !p.witnesses.vouchSince(since)
 }
 
-// awaitsSentinels reports whether the Sentinels still have time to explain the current stall.
-// Earlier stalls shorten the wait for a replica, but must not shorten that time.
-func (m *Master) awaitsSentinels() bool {
-	return time.Since(m.stall.began) < Patience && m.partition.isUnexplained(m.stall.began)
+// votesSince returns the time after which the Sentinels must have heard from the master to explain
+// the current stall.
+func (m *Master) votesSince() time.Time {
+	return time.Now().Add(-min(time.Since(m.stall.began), voteTime))
+}
+
+// isUndecided reports whether the Sentinels still have time to explain the current stall, or have
+// only just done so. Earlier stalls shorten the wait for a replica, but must not shorten that time.
+func (m *Master) isUndecided() bool {
+	if !m.partition.isUnexplained(m.votesSince()) {
+		return time.Since(m.partition.unexplainedAt) < settleTime
+	}
+	m.partition.unexplainedAt = time.Now()
+	return time.Since(m.stall.began) < Patience
 }
 
 // suspect marks the master as cut off if its replicas are silent, and too few Sentinels have heard

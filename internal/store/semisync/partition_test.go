@@ -103,9 +103,66 @@ func TestSecondStallLetsSentinelsVouch(t *testing.T) {
 			s.testify(0, 3, longAgo)
 			s.testify(1, 3, longAgo)
 		})
-		s.write(t, 0, vouchTime, 1)
+		s.write(t, 0, semisync.Patience, 1)
 		s.wantCutOff(t, false)
 	})
+}
+
+// A replica is already a little behind when the partition begins, and the other side's Sentinel has
+// just heard from the master.
+func TestPartitionJustAfterStallHasBegun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWatched(t, 3, 3, 3)
+		time.AfterFunc(400*time.Millisecond, func() { s.testify(1, 3, longAgo) })
+		time.AfterFunc(2*time.Second, func() { s.testify(0, 3, longAgo) })
+		s.silence(t, 2)
+		s.wantCutOff(t, true)
+	})
+}
+
+// No change has waited since the replicas were last behind, so that stall has never ended.
+func TestPartitionLongAfterStallHasBegun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWatched(t, 3, 3, 3)
+		s.prompt.Store(0)
+		s.wantUnconfirmed(t, time.Second)
+		time.Sleep(time.Minute)
+		s.testify(0, 3, longAgo)
+		s.testify(1, 3, longAgo)
+
+		time.Sleep(time.Second)
+		s.master.ObserveLink(semisync.Link{RunID: "a", Online: 2, Silent: 2})
+		s.write(t, 0, semisync.Patience-900*time.Millisecond, 2)
+		s.wantCutOff(t, true)
+	})
+}
+
+// With a short down-after-milliseconds, a replica is promoted within Patience. If the partition then
+// heals, the store needs a moment to learn of that.
+func TestPartitionHealsAsPatienceEnds(t *testing.T) {
+	const healed, promotionSeen = semisync.Patience - 100*time.Millisecond, semisync.Patience + 900*time.Millisecond
+	for name, firstSign := range map[string]func(*server){
+		"the Sentinels hear from the master": func(s *server) {
+			s.testify(0, 3, longAgo)
+			s.testify(1, 3, longAgo)
+		},
+		"one replica is back, and the other has left": func(s *server) {
+			s.prompt.Store(1)
+			s.master.ObserveLink(semisync.Link{RunID: "a", Online: 1})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := startWatched(t, 3, 3, 3)
+				s.prompt.Store(0)
+				s.master.ObserveLink(semisync.Link{RunID: "a", Online: 2, Silent: 2})
+				time.AfterFunc(healed, func() { firstSign(s) })
+				time.AfterFunc(promotionSeen, func() { s.master.ObserveReplica("replica:6379", true) })
+				s.wantUnconfirmed(t, 0)
+				s.wantUnconfirmed(t, 0)
+			})
+		})
+	}
 }
 
 // A replica that loads a snapshot looks like this too, so the Sentinels get time to vouch.
