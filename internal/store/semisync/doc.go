@@ -10,8 +10,9 @@
 //	behind for less than Patience      waits, and fails if its own deadline comes first
 //	promoted                           the same, for up to SwitchTime
 //	behind for longer, or gone         goes ahead without the replica, until that has caught up
-//	silent for longer than Patience    the same if half of the Sentinels hear from the master, or
-//	                                   if they can't vouch at all; otherwise, fails immediately
+//	silent for longer than Patience    the same if half of the Sentinels hear from the master (but
+//	                                   no sooner than settleTime after they do), or if they can't
+//	                                   vouch at all; otherwise, fails immediately
 //
 // The package does no I/O. A store describes each write as a [Change], and passes it to [Await].
 // For the last row, it also calls [Master.CutOff].

@@ -19,8 +19,8 @@ const (
 )
 
 const (
-	// voteTime is how long a Sentinel's word counts. It is shorter than Patience, because a replica
-	// may have been behind just before a partition began.
+	// voteTime is how long a Sentinel's word counts. That leaves out the first half second of a
+	// stall, because a replica may have been behind just before a partition began.
 	voteTime = Patience - 500*time.Millisecond
 	// settleTime is how long a stall goes on after a late explanation. A partition may have healed
 	// in the middle of a failover, and the store then needs this time to find the promoted replica.
@@ -50,16 +50,18 @@ type partition struct {
 // A doubt is a silence of replicas that the Sentinels have not explained. The zero value is none.
 type doubt struct {
 	since   time.Time
-	online  int // the number of replicas that the master listed then
+	online  int // the number of replicas that the master had then
 	awaited int // the number that changes waited for
 }
 
 func (d doubt) active() bool { return !d.since.IsZero() }
 
 // isUnexplained reports whether replicas are silent, and the Sentinels could vouch for the master,
-// but have not done so since the given time.
+// but have not done so since the given time. A silence outlasts repl-timeout, after which the master
+// no longer lists those replicas.
 func (p *partition) isUnexplained(since time.Time) bool {
-	return p.link.Silent > 0 && p.witnesses.canVouch(since) && !p.witnesses.vouchSince(since)
+	isSilent := p.link.Silent > 0 || p.unexplainedAt.After(since)
+	return isSilent && p.witnesses.canVouch(since) && !p.witnesses.vouchSince(since)
 }
 
 // votesSince returns the time after which the Sentinels must have heard from the master to explain
@@ -68,21 +70,22 @@ func (m *Master) votesSince() time.Time {
 	return time.Now().Add(-min(time.Since(m.stall.began), voteTime))
 }
 
-// isUndecided reports whether the Sentinels still have time to explain the current stall, or have
-// only just done so. Earlier stalls shorten the wait for a replica, but must not shorten that time.
-func (m *Master) isUndecided() bool {
-	if !m.partition.isUnexplained(m.votesSince()) {
-		return time.Since(m.partition.unexplainedAt) < settleTime
+// extendStall notes that a replica is behind, and reports whether changes should stop waiting for
+// it. Earlier stalls shorten that wait, but not the Sentinels' time to explain a silence.
+func (m *Master) extendStall() (isOver bool) {
+	isLong := m.stall.extend() >= m.stall.limit()
+	if m.partition.isUnexplained(m.votesSince()) {
+		m.partition.unexplainedAt = time.Now()
+		return isLong && time.Since(m.stall.began) >= Patience
 	}
-	m.partition.unexplainedAt = time.Now()
-	return time.Since(m.stall.began) < Patience
+	return isLong && time.Since(m.partition.unexplainedAt) >= settleTime
 }
 
 // suspect marks the master as cut off if its replicas are silent, and too few Sentinels have heard
 // from it since the given time. The caller no longer waits for those replicas.
 func (p *partition) suspect(since time.Time, awaited int) {
 	if !p.doubt.active() && p.isUnexplained(since) {
-		p.doubt = doubt{since: since, online: p.link.Online, awaited: awaited}
+		p.doubt = doubt{since: since, online: max(p.link.Online, awaited), awaited: awaited}
 	}
 }
 

@@ -137,32 +137,36 @@ func TestPartitionLongAfterStallHasBegun(t *testing.T) {
 	})
 }
 
-// With a short down-after-milliseconds, a replica is promoted within Patience. If the partition then
-// heals, the store needs a moment to learn of that.
-func TestPartitionHealsAsPatienceEnds(t *testing.T) {
-	const healed, promotionSeen = semisync.Patience - 100*time.Millisecond, semisync.Patience + 900*time.Millisecond
-	for name, firstSign := range map[string]func(*server){
-		"the Sentinels hear from the master": func(s *server) {
-			s.testify(0, 3, longAgo)
-			s.testify(1, 3, longAgo)
-		},
-		"one replica is back, and the other has left": func(s *server) {
-			s.prompt.Store(1)
-			s.master.ObserveLink(semisync.Link{RunID: "a", Online: 1})
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := startWatched(t, 3, 3, 3)
-				s.prompt.Store(0)
-				s.master.ObserveLink(semisync.Link{RunID: "a", Online: 2, Silent: 2})
-				time.AfterFunc(healed, func() { firstSign(s) })
-				time.AfterFunc(promotionSeen, func() { s.master.ObserveReplica("replica:6379", true) })
-				s.wantUnconfirmed(t, 0)
-				s.wantUnconfirmed(t, 0)
-			})
+// The first change comes so late in the partition that repl-timeout ends during its wait.
+func TestMasterStopsListingSilentReplicas(t *testing.T) {
+	for silent := 1; silent <= 2; silent++ {
+		synctest.Test(t, func(t *testing.T) {
+			s := startWatched(t, 3, 3, 3)
+			unlist := func() { s.master.ObserveLink(semisync.Link{RunID: "a", Online: 2 - silent}) }
+			time.AfterFunc(time.Second, unlist)
+			s.silence(t, silent)
+			unlist()
+			s.wantCutOff(t, true)
 		})
 	}
+}
+
+// With a short down-after-milliseconds, a replica is promoted within Patience. If the partition
+// then heals, the Sentinels hear from the old master before the store learns of the promotion.
+func TestPartitionHealsAsPatienceEnds(t *testing.T) {
+	const healed, promotionSeen = semisync.Patience - 100*time.Millisecond, semisync.Patience + 900*time.Millisecond
+	synctest.Test(t, func(t *testing.T) {
+		s := startWatched(t, 3, 3, 3)
+		s.prompt.Store(0)
+		s.master.ObserveLink(semisync.Link{RunID: "a", Online: 2, Silent: 2})
+		time.AfterFunc(healed, func() {
+			s.testify(0, 3, longAgo)
+			s.testify(1, 3, longAgo)
+		})
+		time.AfterFunc(promotionSeen, func() { s.master.ObserveReplica("replica:6379", true) })
+		s.wantUnconfirmed(t, 0)
+		s.wantUnconfirmed(t, 0)
+	})
 }
 
 // A replica that loads a snapshot looks like this too, so the Sentinels get time to vouch.
