@@ -177,8 +177,10 @@ func (l *Ledger) decideInChain(
 		// be the next hop, so it must not get key_reuse.
 		state := l.stateOf(last)
 		switch {
-		case state == driver.Recorded, record.Matches(op.Fingerprint):
+		case record.Matches(op.Fingerprint):
 			return l.replayRedirect(ctx, op, root, record), nil
+		case state == driver.Recorded:
+			return l.confirmEnd(ctx, nextHop(root.ID, last), l.replayRedirect(ctx, op, root, record)), nil
 		case state == driver.Claimed:
 			return InProgress(last.Lease), nil
 		default:
@@ -200,6 +202,28 @@ func (l *Ledger) decideInChain(
 		}
 	}
 	return Decision{Free: true}, hop(*op, id, chain)
+}
+
+// confirmEnd returns the rejection d, which assumes that the chain's next hop has not begun, once
+// the store has confirmed that. During a failover, the former master lacks the hops that have run
+// on its successor. next is "" if the chain is complete.
+func (l *Ledger) confirmEnd(ctx context.Context, next driver.ID, d Decision) Decision {
+	if next == "" {
+		return d
+	}
+	// Only a write finds out that the master has been replaced. This one releases a claim that
+	// doesn't exist.
+	_, _, err := l.store.Swap(ctx, next, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, driver.Entry{})
+	if err != nil {
+		return StoreFailure(driver.Exists(err))
+	}
+	switch found, err := l.store.Get(ctx, next); {
+	case err != nil:
+		return StoreFailure(driver.Exists(err))
+	case found.State != driver.Free:
+		return InProgress(0)
+	}
+	return d
 }
 
 // isOriginalRequest reports whether op, whose target has the given hopID, is a retry of the request

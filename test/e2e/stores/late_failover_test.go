@@ -468,3 +468,36 @@ func TestDetachedReplicaIsGivenUp(t *testing.T) {
 		t.Errorf("the proxy has sent scripts to the detached replica:\n%s", stats)
 	}
 }
+
+// A client's second request reaches an instance that has found the new master, and its third
+// reaches one that is still connected to the old master.
+func TestRedirectsAcrossFailover(t *testing.T) {
+	t.Parallel()
+	master := testenv.StartRedis(t)
+	replica := harness.StartRedisReplicaOf(t, master.Addr())
+	replicaSet{master, replica}.awaitSync(t, master)
+	endpoint := testenv.StartShim(t, master.Addr())
+	store := harness.RedisStoreAt(endpoint.Addr(), harness.DefaultTimeout)
+	const routes = `  - {name: payments, path: "/{step}"}`
+	up, late := harness.StartWithUpstream(t, store, func(w http.ResponseWriter, r *harness.UpstreamRequest) {
+		next, redirects := map[string]string{"/first": "/second", "/second": "/third"}[r.Target]
+		if !redirects {
+			harness.Created(w, r)
+			return
+		}
+		w.Header().Set("Location", next)
+		w.WriteHeader(http.StatusTemporaryRedirect)
+	}, routes)
+	key := harness.NewKey()
+	late.SendAndReplay(t, harness.Request{Target: "/first", Key: key}, 307)
+	replicaSet{master, replica}.awaitSync(t, master)
+
+	replica.Do("replicaof", "no", "one")
+	early := harness.Start(t, harness.Config{
+		Store: store.Via(replica.Addr(), harness.DefaultTimeout), UpstreamURL: up.URL, Routes: routes,
+	})
+	early.SendUntilFinal(t, harness.Request{Target: "/second", Key: key}).WantFresh(t, 307)
+	endpoint.Redirect(replica.Addr())
+	late.SendUntilFinal(t, harness.Request{Target: "/third", Key: key}).WantFresh(t, 201)
+	up.WantExecutions(t, 3)
+}
