@@ -25,8 +25,6 @@ type failOpen struct {
 	hasWaited bool // for an obstacle
 }
 
-func newFailOpen(x *exchange) storePolicy { return &failOpen{closed: failClosed{x}} }
-
 func (f *failOpen) peek() dedup.Decision {
 	d := f.closed.peek()
 	f.keyInUse = f.keyInUse || d.KeyExists()

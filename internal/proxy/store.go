@@ -27,8 +27,6 @@ type storePolicy interface {
 // for a store that may recover, and is otherwise rejected.
 type failClosed struct{ *exchange }
 
-func newFailClosed(x *exchange) storePolicy { return failClosed{x} }
-
 func (x failClosed) peek() dedup.Decision {
 	began := time.Now()
 	d := x.proxy.ledger.Peek(context.Background(), x.route.rule, x.operation)

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"idemproxy/internal/store/driver"
-	"idemproxy/internal/store/filestore"
 )
 
 // Durability describes how well the store keeps its keys, as far as the configuration shows. Each
@@ -32,23 +31,21 @@ var afterFirstClause = regexp.MustCompile(`[.;] .*`)
 // Durability is like Config.Durability, but queries the store's server for its persistence,
 // eviction, and replication until ctx is done. It writes nothing. If a query fails, the summary and
 // the risks say that the durability is unknown.
-func Durability(ctx context.Context, s driver.Store) (summary string, risks []string, err error) {
-	switch s := unwrap(s).(type) {
-	case driver.Inspector:
-		settings, warnings, err := s.Inspect(ctx)
-		if err != nil {
-			return "durability unknown: " + strings.Join(strings.Fields(err.Error()), " "), []string{forgets}, err
-		}
-		for _, w := range warnings {
-			risks = append(risks, afterFirstClause.ReplaceAllString(w, ""))
-		}
-		slices.Sort(settings)
-		slices.Sort(risks)
-		return strings.Join(slices.Compact(settings), "; "), slices.Compact(risks), nil
-	case *filestore.Store:
-		summary, risks = Config{Type: "file"}.Durability()
-	default:
-		summary, risks = Config{Type: "memory"}.Durability()
+func Durability(ctx context.Context, c Config, s driver.Store) (summary string, risks []string, err error) {
+	server, ok := unwrap(s).(driver.Inspector)
+	if !ok {
+		summary, risks = c.Durability()
+		return summary, risks, nil
 	}
-	return summary, risks, nil
+
+	settings, warnings, err := server.Inspect(ctx)
+	if err != nil {
+		return "durability unknown: " + strings.Join(strings.Fields(err.Error()), " "), []string{forgets}, err
+	}
+	for _, w := range warnings {
+		risks = append(risks, afterFirstClause.ReplaceAllString(w, ""))
+	}
+	slices.Sort(settings)
+	slices.Sort(risks)
+	return strings.Join(slices.Compact(settings), "; "), slices.Compact(risks), nil
 }
