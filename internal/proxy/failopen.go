@@ -27,7 +27,7 @@ type failOpen struct {
 
 func (f *failOpen) peek() dedup.Decision {
 	d := f.closed.peek()
-	f.keyInUse = f.keyInUse || d.KeyExists()
+	f.keyInUse = f.keyInUse || d.KeyExists() || errors.Is(d.Err(), driver.ErrExists)
 	return d
 }
 

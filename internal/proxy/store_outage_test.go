@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,5 +33,49 @@ func TestOutageOfBothUpstreamAndStore(t *testing.T) {
 	}
 	if _, body := f.send(post("/pay", "0")); !strings.Contains(body, `"code":"store_unavailable"`) {
 		t.Errorf("the retry of a forwarded request got %s, want store_unavailable", body)
+	}
+}
+
+// A vanishingStore, once it is broken, fails each read after finding the key, and each write before.
+type vanishingStore struct {
+	driver.Store
+	broken, wasRead atomic.Bool
+}
+
+func (s *vanishingStore) Get(ctx context.Context, id driver.ID) (driver.Entry, error) {
+	if !s.broken.Load() || !driver.IsListed(id) {
+		return s.Store.Get(ctx, id)
+	}
+	s.wasRead.Store(true)
+	return driver.Entry{}, driver.Exists(errors.New("the store is down"))
+}
+
+func (s *vanishingStore) Swap(ctx context.Context, id driver.ID, seen driver.Version, next driver.Entry) (driver.Entry, bool, error) {
+	if s.broken.Load() {
+		return driver.Entry{}, false, driver.NotApplied(errors.New("the store is down"))
+	}
+	return s.Store.Swap(ctx, id, seen, next)
+}
+
+// The request reads its key while it waits for the upstream, which then recovers.
+func TestFailedReadThatFoundTheKeyPreventsPassThrough(t *testing.T) {
+	t.Parallel()
+	store := &vanishingStore{}
+	upstream := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+		if !store.wasRead.Load() {
+			w.WriteHeader(http.StatusBadGateway)
+		}
+	})
+	o := options(upstream, ruleFor("/pay", func(r *policy.Rule) { r.OnStoreFailure = policy.StorePassThrough }))
+	store.Store = o.Store
+	o.Server.OutageTimeout, o.Upstream.HealthPath, o.Store = time.Second, "/up", store
+	f := newTestProxy(t, o)
+	for key := 0; f.logs.FilterMessage("upstream is down").Len() == 0; key++ {
+		f.send(post("/pay", strconv.Itoa(key)))
+	}
+
+	store.broken.Store(true)
+	if _, body := f.send(post("/pay", "0")); !strings.Contains(body, `"code":"store_unavailable"`) {
+		t.Errorf("the retry of a forwarded request got %q, want store_unavailable", body)
 	}
 }
