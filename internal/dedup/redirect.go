@@ -170,17 +170,17 @@ func (l *Ledger) decideInChain(
 	}
 
 	last := chain[len(chain)-1]
-	switch {
-	case nextHop(root.ID, last) != id:
+	switch next := nextHop(root.ID, last); {
+	case next != id:
 		// No recorded redirect leads to op's target. However, a client can receive a redirect
 		// before it is recorded. If the last hop has no recorded response yet, op may turn out to
 		// be the next hop, so it must not get key_reuse.
 		state := l.stateOf(last)
 		switch {
-		case record.Matches(op.Fingerprint):
+		case record.Matches(op.Fingerprint), state == driver.Recorded && (next == "" || len(chain) > maxHops):
 			return l.replayRedirect(ctx, op, root, record), nil
 		case state == driver.Recorded:
-			return l.confirmEnd(ctx, nextHop(root.ID, last), l.replayRedirect(ctx, op, root, record)), nil
+			return l.confirmEnd(ctx, next, l.replay(op, root, record)), nil
 		case state == driver.Claimed:
 			return InProgress(last.Lease), nil
 		default:
@@ -206,11 +206,8 @@ func (l *Ledger) decideInChain(
 
 // confirmEnd returns the rejection d, which assumes that the chain's next hop has not begun, once
 // the store has confirmed that. During a failover, the former master lacks the hops that have run
-// on its successor. next is "" if the chain is complete.
+// on its successor.
 func (l *Ledger) confirmEnd(ctx context.Context, next driver.ID, d Decision) Decision {
-	if next == "" {
-		return d
-	}
 	// Only a write finds out that the master has been replaced. This one releases a claim that
 	// doesn't exist.
 	_, _, err := l.store.Swap(ctx, next, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, driver.Entry{})
