@@ -76,6 +76,7 @@ func (s *Store) observeLink(master *redis.Client, info serverInfo) {
 	if s.sentinels != nil && master == s.client() && s.observesReplicas(info) {
 		link := semisync.Link{RunID: info.runID, Online: len(info.online), Silent: info.silent}
 		s.stateOf(master).replicas.ObserveLink(link)
+		s.inquire() // a new instance has no protection until the Sentinels have answered
 		time.AfterFunc(semisync.InquiryPause, s.inquire)
 	}
 }

@@ -50,7 +50,7 @@ type partition struct {
 // A doubt is a silence of replicas that the Sentinels have not explained. The zero value is none.
 type doubt struct {
 	since   time.Time
-	online  int // the number of replicas that the master had then
+	needed  int // the number of replicas whose return ends it
 	awaited int // the number that changes waited for
 }
 
@@ -85,7 +85,7 @@ func (m *Master) extendStall() (isOver bool) {
 // from it since the given time. The caller no longer waits for those replicas.
 func (p *partition) suspect(since time.Time, awaited int) {
 	if !p.doubt.active() && p.isUnexplained(since) {
-		p.doubt = doubt{since: since, online: max(p.link.Online, awaited), awaited: awaited}
+		p.doubt = doubt{since: since, needed: max(p.link.Online, awaited), awaited: awaited}
 	}
 }
 
@@ -114,7 +114,7 @@ func (m *Master) ObserveLink(l Link) {
 	}
 
 	switch {
-	case p.doubt.active() && l.Online-l.Silent >= p.doubt.online:
+	case p.doubt.active() && l.Online-l.Silent >= p.doubt.needed:
 		m.endDoubt()
 	case m.awaited == 0 && l.isAllSilent() && time.Since(p.allSilentSince) >= Patience:
 		p.suspect(p.allSilentSince, 0) // they were behind already, so no stall has ended
@@ -153,8 +153,8 @@ func (m *Master) endDoubt() {
 
 // BeginInquiry reports whether an inquiry is due. The caller must then wait for the delay, which
 // spreads the instances' queries over time, and call ObserveLink and Hear in the background. A
-// store calls BeginInquiry an InquiryPause after each ObserveLink, while a change waits, and when
-// it rejects one.
+// store calls BeginInquiry after each ObserveLink and again an InquiryPause later, while a change
+// waits, and when it rejects one.
 func (m *Master) BeginInquiry() (delay time.Duration, due bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
