@@ -20,6 +20,10 @@ import (
 // leaves out a replica that keeps falling behind for a minute.
 const catchUpTimeout = 3 * time.Minute
 
+// startTime is how long before a partition no instance starts. An instance is ready before the
+// Sentinels have answered its first queries, and nothing shows when they have.
+const startTime = 500 * time.Millisecond
+
 // hasGaps reports whether the store relies on Sentinel without wait_replicas, and must keep its
 // claims nevertheless.
 func (s storage) hasGaps() bool {

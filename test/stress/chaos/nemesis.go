@@ -64,6 +64,9 @@ func (n *nemesis) apply(ctx context.Context, f fault, instance int, rng *rand.Ra
 	if n.excludesStarts(f) {
 		n.starts.Lock()
 		defer n.starts.Unlock()
+		if f.effect == cutsOffAll {
+			wait(ctx, startTime)
+		}
 	}
 	if err := n.avoidGaps(ctx, f); ctx.Err() != nil {
 		return false
