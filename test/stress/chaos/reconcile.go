@@ -24,8 +24,11 @@ func (h *history) checkReconciling() (found [anomalyCount]bool) {
 			// Only a response that was not recorded may differ from a reconciled one.
 			if a.delivered() && b.delivered() && (later || recorded && h.showsRecord(b) || !a.reconciled && !b.reconciled) {
 				kind := changed
-				if reconciledLast && a.reconciled != b.reconciled {
+				switch {
+				case reconciledLast && a.reconciled != b.reconciled:
 					kind = forgotten // the record was lost, and a lookup replaced it
+				case !a.reconciled && b.reconciled && cutOff(h.events, b):
+					kind = contradictory // the lookup's instance read an older state of the key
 				}
 				found[kind] = found[kind] || !sameResponse(a, b)
 			}
