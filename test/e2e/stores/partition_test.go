@@ -307,7 +307,7 @@ func TestPartitionRejectsOnlyNewKeys(t *testing.T) {
 	up.WantExecutions(t, 4)
 
 	harness.Eventually(t, "a reset to end the rejections", func() bool {
-		d.monitors[0].Do("sentinel", "reset", "*")
+		d.monitors[0].Do("sentinel", "reset", "m")
 		return testenv.Poll(harness.Timeout/4, func() bool { return p.Send(t, rejected[0]).Status == 201 })
 	})
 	p.AwaitStore()
