@@ -75,7 +75,9 @@ func (g *sentinelGroup) query(ctx context.Context, address string) (semisync.Tes
 
 	f := fields(master.Val())
 	t := semisync.Testimony{
-		Sentinel: id.Val(), Master: f["runid"], Count: len(peers.Val()) + 1, Quorum: int(f.number("quorum")),
+		Sentinel: id.Val(), Master: f["runid"], Quorum: int(f.number("quorum")),
+		// from the same reply as ResetAt, because a reset between two commands empties the peers
+		Count:   int(f.number("num-other-sentinels")) + 1,
 		HeardAt: began.Add(-time.Duration(f.number("last-ok-ping-reply")) * time.Millisecond),
 		ResetAt: began.Add(-time.Duration(f.number("role-reported-time")) * time.Millisecond),
 	}
