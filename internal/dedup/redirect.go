@@ -170,22 +170,9 @@ func (l *Ledger) decideInChain(
 	}
 
 	last := chain[len(chain)-1]
-	switch next := nextHop(root.ID, last); {
-	case next != id:
-		// No recorded redirect leads to op's target. However, a client can receive a redirect
-		// before it is recorded. If the last hop has no recorded response yet, op may turn out to
-		// be the next hop, so it must not get key_reuse.
-		state := l.stateOf(last)
-		switch {
-		case record.Matches(op.Fingerprint), state == driver.Recorded && (next == "" || len(chain) > maxHops):
-			return l.replayRedirect(ctx, op, root, record), nil
-		case state == driver.Recorded:
-			return l.confirmEnd(ctx, next, l.replay(op, root, record)), nil
-		case state == driver.Claimed:
-			return InProgress(last.Lease), nil
-		default:
-			return Decision{Rejection: rejectUnknown(rule, *op, last)}, nil
-		}
+	switch {
+	case nextHop(root.ID, last) != id:
+		return l.decideOffChain(ctx, rule, op, chain, record), nil
 	case len(chain) > maxHops:
 		return Decision{Rejection: rejection.New(rejection.KeyReuse, "Requests with this idempotency key have reached the limit of %d redirects. The request was not forwarded.", maxHops)}, nil
 	}
@@ -204,14 +191,36 @@ func (l *Ledger) decideInChain(
 	return Decision{Free: true}, hop(*op, id, chain)
 }
 
+// decideOffChain decides a request whose target no recorded redirect leads to. record is that of
+// the chain's root.
+//
+// A client can receive a redirect before it is recorded. If the last hop has no recorded response
+// yet, op may turn out to be the next hop, so it must not get key_reuse.
+func (l *Ledger) decideOffChain(
+	ctx context.Context, rule *policy.Rule, op *policy.Operation, chain []driver.Entry, record *Record,
+) Decision {
+	root, last := chain[0], chain[len(chain)-1]
+	next := nextHop(root.ID, last)
+	switch state := l.stateOf(last); {
+	case record.Matches(op.Fingerprint), state == driver.Recorded && (next == "" || len(chain) > maxHops):
+		return l.replayRedirect(ctx, op, root, record)
+	case state == driver.Recorded:
+		return l.confirmEnd(ctx, next, l.replay(op, root, record))
+	case state == driver.Claimed:
+		return InProgress(last.Lease)
+	default:
+		return Decision{Rejection: rejectUnknown(rule, *op, last)}
+	}
+}
+
 // confirmEnd returns the rejection d, which assumes that the chain's next hop has not begun, once
 // the store has confirmed that. During a failover, the former master lacks the hops that have run
 // on its successor.
 func (l *Ledger) confirmEnd(ctx context.Context, next driver.ID, d Decision) Decision {
 	// Only a write finds out that the master has been replaced. This one releases a claim that
 	// doesn't exist.
-	_, _, err := l.store.Swap(ctx, next, driver.Version{Token: driver.NewToken(), State: driver.Claimed}, driver.Entry{})
-	if err != nil {
+	claim := driver.Version{Token: driver.NewToken(), State: driver.Claimed}
+	if _, _, err := l.store.Swap(ctx, next, claim, driver.Entry{}); err != nil {
 		return StoreFailure(driver.Exists(err))
 	}
 	switch found, err := l.store.Get(ctx, next); {

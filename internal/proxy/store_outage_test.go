@@ -36,7 +36,7 @@ func TestOutageOfBothUpstreamAndStore(t *testing.T) {
 	}
 }
 
-// A vanishingStore, once it is broken, fails each read after finding the key, and each write before.
+// A broken vanishingStore fails each write, and fails each read after it has found the key.
 type vanishingStore struct {
 	driver.Store
 	broken, wasRead atomic.Bool

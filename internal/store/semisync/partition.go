@@ -57,8 +57,8 @@ type doubt struct {
 func (d doubt) active() bool { return !d.since.IsZero() }
 
 // isUnexplained reports whether replicas are silent, and the Sentinels could vouch for the master,
-// but have not done so since the given time. A silence outlasts repl-timeout, after which the master
-// no longer lists those replicas.
+// but have not done so since the given time. A silence outlasts repl-timeout, after which the
+// master no longer lists those replicas.
 func (p *partition) isUnexplained(since time.Time) bool {
 	isSilent := p.link.Silent > 0 || p.unexplainedAt.After(since)
 	return isSilent && p.witnesses.canVouch(since) && !p.witnesses.vouchSince(since)
