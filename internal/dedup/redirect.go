@@ -213,9 +213,9 @@ func (l *Ledger) decideOffChain(
 	}
 }
 
-// confirmEnd returns the rejection d, which assumes that the chain's next hop has not begun, once
-// the store has confirmed that. During a failover, the former master lacks the hops that have run
-// on its successor.
+// confirmEnd returns the rejection d if the chain's next hop has not begun, and in_progress if it
+// has. The earlier read is not enough, because during a failover, it may have come from the former
+// master.
 func (l *Ledger) confirmEnd(ctx context.Context, next driver.ID, d Decision) Decision {
 	// Only a write finds out that the master has been replaced. This one releases a claim that
 	// doesn't exist.

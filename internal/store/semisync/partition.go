@@ -19,11 +19,11 @@ const (
 )
 
 const (
-	// voteTime is how long a Sentinel's word counts. That leaves out the first half second of a
-	// stall, because a replica may have been behind just before a partition began.
+	// voteTime is how long a Sentinel's vote is valid. Votes from a stall's first half second don't
+	// count, because the stall may have begun just before the partition.
 	voteTime = Patience - 500*time.Millisecond
-	// settleTime is how long a stall goes on after a late explanation. A partition may have healed
-	// in the middle of a failover, and the store then needs this time to find the promoted replica.
+	// settleTime is how long a stall goes on after the Sentinels have vouched late. If a partition
+	// has healed during a failover, the store needs this time to find the promoted replica.
 	settleTime = Patience / 2
 )
 
@@ -57,8 +57,8 @@ type doubt struct {
 func (d doubt) active() bool { return !d.since.IsZero() }
 
 // isUnexplained reports whether replicas are silent, and the Sentinels could vouch for the master,
-// but have not done so since the given time. A silence outlasts repl-timeout, after which the
-// master no longer lists those replicas.
+// but have not done so since the given time. A replica still counts as silent after the master has
+// disconnected it because of repl-timeout.
 func (p *partition) isUnexplained(since time.Time) bool {
 	isSilent := p.link.Silent > 0 || p.unexplainedAt.After(since)
 	return isSilent && p.witnesses.canVouch(since) && !p.witnesses.vouchSince(since)

@@ -20,8 +20,8 @@ import (
 // leaves out a replica that keeps falling behind for a minute.
 const catchUpTimeout = 3 * time.Minute
 
-// startTime is how long before a partition no instance starts. An instance is ready before the
-// Sentinels have answered its first queries, and nothing shows when they have.
+// startTime is the least time between an instance's start and a partition. An instance has no
+// protection until the Sentinels have answered it, which no probe or metric shows.
 const startTime = 500 * time.Millisecond
 
 // hasGaps reports whether the store relies on Sentinel without wait_replicas, and must keep its
