@@ -167,8 +167,9 @@ func TestDocuments(t *testing.T) {
 	}
 	_, short, _, _ := cut("../"+readme, "summary")
 	_, long, _, _ := cut("../"+page, "summary")
-	if short != "\n"+excerpt(long)+"\n" || strings.Contains(short, "?") {
-		t.Errorf("%s should have an excerpt of the summary table in %s; run make bench\n%s\n%s", readme, page, short, long)
+	_, throughput, _, _ := cut("../"+details, "throughput")
+	if short != "\n"+excerpt(long, throughput)+"\n" || strings.Contains(short, "?") {
+		t.Errorf("%s should have an excerpt of the tables in %s and %s; run make bench\n%s", readme, page, details, short)
 	}
 }
 

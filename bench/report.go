@@ -37,7 +37,7 @@ func fileOf(section string) string {
 }
 
 // sections returns the names of the generated sections, in order. The README has an excerpt of the
-// first.
+// first two.
 func sections() []string {
 	return []string{"summary", "throughput", "remote", "storage", "sizing", "compression", "conditions"}
 }
@@ -66,22 +66,28 @@ func (b *bench) report() error {
 			return err
 		}
 	}
-	return errors.Join(replace(readme, "summary", excerpt(text["summary"])), os.WriteFile(chart, draw(b.subjects), 0o644))
+	return errors.Join(
+		replace(readme, "summary", excerpt(text["summary"], throughput)),
+		os.WriteFile(chart, draw(b.subjects), 0o644),
+	)
 }
 
-// excerpt turns the summary's rows for the durable shared stores into a sentence for the README.
-func excerpt(summary string) string {
-	row := func(title string) (latency, rate string) {
-		m := regexp.MustCompile(`\| idemproxy, ` + title + ` \| ([^|]+) \| [^|]+ \| (\S+)`).FindStringSubmatch(summary)
+// excerpt formats the results of the durable shared stores for the README. It takes their latency
+// and the version from the summary, and their rates from the throughput table.
+func excerpt(summary, throughput string) string {
+	find := func(text, pattern string) string {
+		m := regexp.MustCompile(pattern).FindStringSubmatch(text)
 		if m == nil {
-			return "?", "?" // the store was skipped
+			return "?" // the store was skipped
 		}
-		return m[1], m[2]
+		return m[1]
 	}
-	redisLatency, redisRate := row("Redis with fsync")
-	postgresLatency, postgresRate := row("PostgreSQL")
-	return fmt.Sprintf("On a small machine that also runs the clients and the store, the proxy adds a median of %s with a durable Redis, and %s with PostgreSQL.\n"+
-		"It handles up to %s and %s new keys a second.\n", redisLatency, postgresLatency, redisRate, postgresRate)
+	const redis, postgres = `, Redis with fsync \| `, `, PostgreSQL \| `
+	return fmt.Sprintf("On a small machine that also runs the clients and the store, idemproxy %s adds a median of %s "+
+		"with a durable Redis, and %s with PostgreSQL.\nIt handles up to %s and %s new keys a second.\n",
+		find(summary, `Measured with idemproxy (\S+)\.`),
+		find(summary, redis+`(\S+ ms)`), find(summary, postgres+`(\S+ ms)`),
+		find(throughput, redis+`(\S+)`), find(throughput, postgres+`(\S+)`))
 }
 
 // losses lists the results in which idemproxy is more than 5% worse than another proxy. Smaller
@@ -135,7 +141,8 @@ func (b *bench) losses() string {
 // subjects.
 func (b *bench) conditions() string {
 	var text strings.Builder
-	fmt.Fprintf(&text, "%s, %s with %d CPUs, %d rounds of %v. %s", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.NumCPU(), b.rounds, b.time, runtime.Version())
+	fmt.Fprintf(&text, "%s, %s with %d CPUs, %d rounds of %v. idemproxy %s, %s",
+		time.Now().Format(time.DateOnly), runtime.GOOS, runtime.NumCPU(), b.rounds, b.time, b.version, runtime.Version())
 	for _, command := range []string{"nginx -v", "haproxy -v", "caddy version", "redis-server --version", "postgres --version", "pgbouncer --version"} {
 		program, argument, _ := strings.Cut(command, " ")
 		if path, err := testenv.FindProgram(program); err == nil {

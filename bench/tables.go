@@ -55,18 +55,11 @@ func (b *bench) cells(s *subject, f *samples) []string {
 	bare := &b.subjects[0].first
 	return []string{
 		s.title,
-		b.formatRate(f),
+		fmt.Sprintf("%s (%.2f)", formatCount(median(f.rate)), throughputRatio(f, bare)),
 		fmt.Sprintf("%s (%.2f)", formatDuration(f.percentile(99)), p99Ratio(f, bare)),
 		fmt.Sprintf("%s (%.2f)", formatDuration(median(f.cpu)), cpuRatio(f, bare)),
 		s.formatStoreCPU(f),
 	}
-}
-
-func (b *bench) formatRate(f *samples) string {
-	if len(f.rate) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("%s (%.2f)", formatCount(median(f.rate)), throughputRatio(f, &b.subjects[0].first))
 }
 
 func (s *subject) formatStoreCPU(f *samples) string {
@@ -100,12 +93,12 @@ func (b *bench) addedLatency(s *subject, p int) string {
 func (b *bench) summaryTable() string {
 	var t table
 	for _, s := range b.detailed() {
-		t.add(s.title, b.addedLatency(s, 50), b.addedLatency(s, 99), b.formatRate(&s.first), b.formatRate(&s.retry))
+		t.add(s.title, b.addedLatency(s, 50), b.addedLatency(s, 99))
 	}
 	if len(t) == 0 {
 		return ""
 	}
-	return t.format("Proxy", "Added latency, p50", "Added latency, p99", "Max. requests/s", "Max. replays/s") +
+	return t.format("Proxy", "Added latency, p50", "Added latency, p99") +
 		fmt.Sprintf("\nLatency is measured at %s requests/s, and throughput with %d clients. Clients, upstream, proxy, and store share %d CPUs.\nMeasured with idemproxy %s.\n",
 			formatCount(pacedRate), clients, runtime.NumCPU(), b.version)
 }

@@ -244,8 +244,9 @@ func TestTablesShowAtMostOnce(t *testing.T) {
 		{fault: f, subject: releasing, failed: 5},
 	}}}
 
-	want := header("Fault", "No proxy", "idemproxy") + "| Crash | 4 / 0 | 0 / 3 |\n"
-	if got := crash.excerpt(); !strings.HasPrefix(got, "Ran twice / gave up, out of 9 ") || !strings.HasSuffix(got, want) {
+	want := header("Fault", "No proxy", "idemproxy 1.2.0+84cf0df5") + "| Crash | 4 / 0 | 0 / 3 |\n"
+	got := crash.excerpt("1.2.0+84cf0df5")
+	if !strings.HasPrefix(got, "Ran twice / gave up, out of 9 ") || !strings.HasSuffix(got, want) {
 		t.Errorf("got the README's table\n%s\nwant its caption and\n%s", got, want)
 	}
 	want = "--- |\n| stripe-go | Crash | 3 | 3 | 2 | 1 | met |\n"

@@ -44,14 +44,15 @@ func report(tables []*table, o options) error {
 
 	return errors.Join(
 		replace(details, text),
-		replace(readme, tables[0].excerpt()),
+		replace(readme, tables[0].excerpt(o.version)),
 	)
 }
 
-// excerpt formats the README's rows. They show only the default policy, under the program's name.
-func (t *table) excerpt() string {
+// excerpt formats the README's rows. They show only the default policy, under the program's name
+// and version.
+func (t *table) excerpt(version string) string {
 	text := t.counts(func(f fault) bool { return f.inReadme }, direct, holding)
-	return strings.Replace(text, holding.title, "idemproxy", 1)
+	return strings.Replace(text, holding.title, "idemproxy "+version, 1)
 }
 
 // firstWord returns the first word of a command's output.
