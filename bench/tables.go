@@ -99,7 +99,8 @@ func (b *bench) summaryTable() string {
 		return ""
 	}
 	return t.format("Proxy", "Added latency, p50", "Added latency, p99") +
-		fmt.Sprintf("\nLatency is measured at %s requests/s, and throughput with %d clients. Clients, upstream, proxy, and store share %d CPUs.\nMeasured with idemproxy %s.\n",
+		fmt.Sprintf("\nLatency is measured at %s requests/s, and the chart's rates with %d clients. "+
+			"Clients, upstream, proxy, and store share %d CPUs.\nMeasured with idemproxy %s.\n",
 			formatCount(pacedRate), clients, runtime.NumCPU(), b.version)
 }
 
