@@ -28,23 +28,25 @@ func TestSpikeWithDefaults(t *testing.T) {
 		name       string
 		start      func(*testing.T, harness.Handler) (url string)
 		instances  int
+		spikes     int
 		maxPercent float64
 	}{
-		{"worker pool", startWorkerPool, 1, 5},
-		// An instance sometimes gives up its limit because the others have taken its share.
-		{"three instances", startWorkerPool, 3, 15},
-		{"limit_conn", startBehindLimitConn, 1, 5},
+		{"worker pool", startWorkerPool, 1, 3, 5},
+		// In about one spike of four, an instance gives up its limit because the others have taken
+		// its share. The median of a few spikes would often be such a spike.
+		{"three instances", startWorkerPool, 3, 21, 15},
+		{"limit_conn", startBehindLimitConn, 1, 3, 5},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if c.instances > 1 && !*idle {
 				t.Skip("needs -idle; package backlog tests this spike in virtual time")
 			}
 			var lost []float64
-			for range 3 {
+			for range c.spikes {
 				lost = append(lost, percentLostInSpike(t, c.start, c.instances))
 			}
 			slices.Sort(lost)
-			if lost[1] > c.maxPercent {
+			if lost[len(lost)/2] > c.maxPercent {
 				t.Errorf("lost %.1f percent, want a median of at most %v", lost, c.maxPercent)
 			}
 		})
