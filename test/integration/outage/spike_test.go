@@ -33,7 +33,7 @@ func TestSpikeWithDefaults(t *testing.T) {
 	}{
 		{"worker pool", startWorkerPool, 1, 3, 5},
 		// In about one spike of four, an instance gives up its limit because the others have taken
-		// its share. The median of a few spikes would often be such a spike.
+		// its share, and loses far more operations. A stable median therefore needs many spikes.
 		{"three instances", startWorkerPool, 3, 21, 15},
 		{"limit_conn", startBehindLimitConn, 1, 3, 5},
 	} {
